@@ -7,6 +7,7 @@ pub(crate) mod audit;
 pub mod error;
 pub(crate) mod fields;
 mod gate;
+pub(crate) mod grpc;
 pub(crate) mod grpc_errors;
 pub mod handle;
 pub(crate) mod headers;

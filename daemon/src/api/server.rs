@@ -13,21 +13,20 @@ use tonic::service::RoutesBuilder;
 
 use super::access::Protocol;
 use super::gate::{self, Gate};
+use super::grpc::GrpcState;
 use super::handle::ClusterHandle;
 use super::listener::{self, Listener, Routes};
 use super::options::Options;
-use super::{admin, audit, http, limits, peer, routes};
+use super::{audit, http, limits, peer, routes};
 use crate::features::backups::control::{BackupControl, RestoreControl};
-use crate::features::endpoint::grpc::{discovery, poolers};
+use crate::features::endpoint::grpc::poolers;
 use crate::features::history::events::Subscribers;
 use crate::features::membership::local_control::LocalControl;
-use crate::features::planned_work::grpc;
 use crate::features::quorum_recovery::surveyor::Surveyor;
 use crate::features::security::audit::AuditLog;
-use crate::features::security::grpc::{access, certificates};
-use crate::features::sites::grpc::{handoffs, site_roles, sites};
+use crate::features::sites::grpc::sites;
 use crate::features::sites::handoff::report::HandoffContext;
-use crate::features::{drills, history, membership, restore, scrubs, security, snapshots, upgrade};
+use crate::features::sites::link::MAX_MESSAGE_BYTES;
 use crate::fencing::lease::LeaseView;
 use crate::peer::messages::PeerBackend;
 use crate::reconcile::local_status::{FailoverForecast, LocalStatus, Propose, ValidateSettings};
@@ -259,137 +258,89 @@ async fn grpc_routers(
         .set_serving::<v1::peer_server::PeerServer<peer::PeerService>>()
         .await;
     reporter
-        .set_serving::<v1::admin_server::AdminServer<admin::AdminService>>()
+        .set_serving::<v1::admin_server::AdminServer<GrpcState>>()
         .await;
     reporter
-        .set_serving::<v1::planned_server::PlannedServer<grpc::PlannedService>>()
+        .set_serving::<v1::planned_server::PlannedServer<GrpcState>>()
         .await;
     reporter
-        .set_serving::<v1::discovery_server::DiscoveryServer<discovery::DiscoveryService>>()
+        .set_serving::<v1::discovery_server::DiscoveryServer<GrpcState>>()
         .await;
     reporter
-        .set_serving::<v1::events_server::EventsServer<history::grpc::EventsService>>()
+        .set_serving::<v1::events_server::EventsServer<GrpcState>>()
         .await;
     let reflection = tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(cluster_proto::FILE_DESCRIPTOR_SET)
         .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
         .build_v1()?;
-    let mut routes = RoutesBuilder::default();
-    let surveyor = deps.surveyor(&cluster);
     let poolers = poolers::PoolerService {
         cluster: cluster.clone(),
         lease: Arc::clone(&deps.lease),
         coordinator: deps.coordinator.clone(),
     };
-    routes.add_service(v1::poolers_server::PoolersServer::new(poolers.clone()));
-    routes.add_service(v1::handoffs_server::HandoffsServer::new(
-        handoffs::HandoffService {
-            context: deps.handoffs(&cluster),
-        },
-    ));
-    routes
-        .add_service(health)
-        .add_service(reflection)
-        .add_service(v1::discovery_server::DiscoveryServer::new(
-            discovery::DiscoveryService::new(cluster.clone(), Arc::clone(&deps.lease)),
-        ))
-        .add_service(v1::events_server::EventsServer::new(
-            history::grpc::EventsService { subscribers },
-        ))
-        .add_service(v1::peer_server::PeerServer::with_interceptor(
-            peer::PeerService::new(cluster.clone(), options.secret.clone(), deps.peer, poolers),
-            crate::peer::handshake::Precheck(options.secret.clone()),
-        ))
-        .add_service(v1::snapshots_server::SnapshotsServer::new(
-            snapshots::grpc::SnapshotService {
-                cluster: cluster.clone(),
-                lease: Arc::clone(&deps.lease),
-                store: deps.snapshots,
-            },
-        ))
-        .add_service(v1::repository_server::RepositoryServer::new(
-            crate::features::backups::ops::RepositoryOperations {
-                cluster: cluster.clone(),
-                lease: Arc::clone(&deps.lease),
-                backups: deps.backups.clone(),
-                setup: deps.repository_setup.clone(),
-                restores: deps.restores.clone(),
-                running: tokio::sync::Mutex::default(),
-            },
-        ))
-        .add_service(v1::restores_server::RestoresServer::new(
-            restore::grpc::RestoreService {
-                cluster: cluster.clone(),
-                lease: Arc::clone(&deps.lease),
-                planner: deps.restores,
-            },
-        ))
-        .add_service(v1::upgrades_server::UpgradesServer::new(
-            upgrade::grpc::UpgradeService {
-                cluster: cluster.clone(),
-                lease: Arc::clone(&deps.lease),
-            },
-        ))
-        .add_service(v1::site_roles_server::SiteRolesServer::new(
-            site_roles::SiteRoleService {
-                validator: Arc::clone(&deps.validator),
-                cluster: cluster.clone(),
-                lease: Arc::clone(&deps.lease),
-            },
-        ))
-        .add_service(v1::drills_server::DrillsServer::new(
-            drills::grpc::DrillService {
-                cluster: cluster.clone(),
-                lease: Arc::clone(&deps.lease),
-            },
-        ))
-        .add_service(v1::scrubs_server::ScrubsServer::new(
-            scrubs::grpc::ScrubService {
-                cluster: cluster.clone(),
-                lease: Arc::clone(&deps.lease),
-            },
-        ))
-        .add_service(v1::planned_server::PlannedServer::new(
-            grpc::PlannedService {
-                local: Arc::clone(&deps.local),
-                cluster: cluster.clone(),
-                lease: Arc::clone(&deps.lease),
-                forecast: Arc::clone(&deps.forecast),
-            },
-        ));
-    let sites = v1::sites_server::SitesServer::new(sites::SiteService {
-        pairing: crate::features::sites::pairing::SitePairing {
-            cluster: cluster.clone(),
-            lease: Arc::clone(&deps.lease),
-            key: crate::features::sites::link::SiteKey::new(&options.secret),
-            roles: deps.replication_roles,
-        },
-    });
-    routes.add_service(
-        sites.max_decoding_message_size(crate::features::sites::link::MAX_MESSAGE_BYTES),
-    );
-    routes
-        .add_service(access::service(cluster.clone()))
-        .add_service(membership::grpc::service(
-            cluster.clone(),
-            options.access.enrollment.clone(),
-            options.tls.clone(),
-        ))
-        .add_service(security::grpc::audit::service(cluster.clone(), deps.audit))
-        .add_service(certificates::service(
-            cluster.clone(),
-            options.secret.clone(),
-        ));
-    let admin = v1::admin_server::AdminServer::new(admin::AdminService {
-        cluster,
-        lease: deps.lease,
+    let repository = crate::features::backups::ops::RepositoryOperations {
+        cluster: cluster.clone(),
+        lease: Arc::clone(&deps.lease),
+        backups: deps.backups.clone(),
+        setup: deps.repository_setup.clone(),
+        restores: deps.restores.clone(),
+        running: tokio::sync::Mutex::default(),
+    };
+    let state = Arc::new(GrpcState {
+        handoffs: deps.handoffs(&cluster),
+        surveyor: deps.surveyor(&cluster),
+        cluster: cluster.clone(),
+        lease: Arc::clone(&deps.lease),
         local: deps.local,
         validator: deps.validator,
         forecast: deps.forecast,
         backups: deps.backups,
-        surveyor,
+        restores: deps.restores,
+        snapshots: deps.snapshots,
+        subscribers,
+        audit: deps.audit,
+        enrollment: options.access.enrollment.clone(),
+        secret: options.secret.clone(),
+        tls: options.tls.clone(),
     });
-    routes.add_service(admin.clone());
+    let sites = v1::sites_server::SitesServer::new(sites::SiteService {
+        pairing: crate::features::sites::pairing::SitePairing {
+            cluster: cluster.clone(),
+            lease: deps.lease,
+            key: crate::features::sites::link::SiteKey::new(&options.secret),
+            roles: deps.replication_roles,
+        },
+    });
+    let shared = || Arc::clone(&state);
+    let admin = v1::admin_server::AdminServer::from_arc(shared());
+    let mut routes = RoutesBuilder::default();
+    routes
+        .add_service(health)
+        .add_service(reflection)
+        .add_service(v1::poolers_server::PoolersServer::new(poolers.clone()))
+        .add_service(v1::peer_server::PeerServer::with_interceptor(
+            peer::PeerService::new(cluster, options.secret.clone(), deps.peer, poolers),
+            crate::peer::handshake::Precheck(options.secret.clone()),
+        ))
+        .add_service(v1::repository_server::RepositoryServer::new(repository))
+        .add_service(sites.max_decoding_message_size(MAX_MESSAGE_BYTES))
+        .add_service(v1::access_server::AccessServer::from_arc(shared()))
+        .add_service(v1::audit_server::AuditServer::from_arc(shared()))
+        .add_service(v1::certificates_server::CertificatesServer::from_arc(
+            shared(),
+        ))
+        .add_service(v1::discovery_server::DiscoveryServer::from_arc(shared()))
+        .add_service(v1::drills_server::DrillsServer::from_arc(shared()))
+        .add_service(v1::enrollment_server::EnrollmentServer::from_arc(shared()))
+        .add_service(v1::events_server::EventsServer::from_arc(shared()))
+        .add_service(v1::handoffs_server::HandoffsServer::from_arc(shared()))
+        .add_service(v1::planned_server::PlannedServer::from_arc(shared()))
+        .add_service(v1::restores_server::RestoresServer::from_arc(shared()))
+        .add_service(v1::scrubs_server::ScrubsServer::from_arc(shared()))
+        .add_service(v1::site_roles_server::SiteRolesServer::from_arc(shared()))
+        .add_service(v1::snapshots_server::SnapshotsServer::from_arc(shared()))
+        .add_service(v1::upgrades_server::UpgradesServer::from_arc(shared()))
+        .add_service(admin.clone());
     (deps.extend)(&mut routes);
     let admin_only = tonic::service::Routes::new(admin);
     Ok((

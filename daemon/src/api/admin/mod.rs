@@ -6,7 +6,6 @@ mod replies;
 mod settings_reply;
 
 use std::pin::Pin;
-use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_core::{Assignment, RequestId, RequestKind};
@@ -16,50 +15,28 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 use super::grpc_errors::{NO_REPOSITORY, invalid};
-use super::handle::ClusterHandle;
 use super::options::VERSION;
 use crate::api::access::attributed;
-use crate::features::backups::control::BackupControl;
+use crate::api::grpc::GrpcState;
 use crate::features::backups::grpc::create;
-use crate::features::membership::local_control::{Diagnostics, LocalControl};
+use crate::features::membership::local_control::Diagnostics;
 use crate::features::membership::ops::members;
 use crate::features::planned_work::ops::requests;
 use crate::features::quorum_recovery::survey;
-use crate::features::quorum_recovery::surveyor::Surveyor;
 use crate::features::settings;
 use crate::features::settings::ops::SettingsUpdate;
 use crate::features::status::{cluster, explain, topology};
-use crate::fencing::lease::LeaseView;
 use crate::peer::wire;
-use crate::reconcile::local_status::{FailoverForecast, ValidateSettings};
 use replies::{changed, send_progress};
 
 /// Upper limit on the wait time that a client may request.
 const MAX_WAIT: Duration = Duration::from_secs(24 * 3600);
 
-/// The gRPC admin service.
-pub struct AdminService {
-    /// Reads the local status and proposes commands.
-    pub cluster: ClusterHandle,
-    /// The local view of the lease.
-    pub lease: Arc<dyn LeaseView>,
-    /// Operations on this member only.
-    pub local: Arc<dyn LocalControl>,
-    /// Validates settings against PostgreSQL on every member.
-    pub validator: Arc<dyn ValidateSettings>,
-    /// Predicts the outcome of a failover.
-    pub forecast: Arc<dyn FailoverForecast>,
-    /// Backup operations; `None` if no repository is configured.
-    pub backups: Option<Arc<dyn BackupControl>>,
-    /// Examines the surviving WAL.
-    pub surveyor: Surveyor,
-}
-
 type BackupStream = Pin<Box<dyn Stream<Item = Result<v1::Backup, Status>> + Send>>;
 type ProgressStream = Pin<Box<dyn Stream<Item = Result<v1::AskProgress, Status>> + Send>>;
 
 #[tonic::async_trait]
-impl v1::admin_server::Admin for AdminService {
+impl v1::admin_server::Admin for GrpcState {
     async fn get_status(
         &self,
         request: Request<v1::GetStatusRequest>,

@@ -1,22 +1,14 @@
 //! The gRPC service that starts, lists and cancels drills.
 
-use std::sync::Arc;
-
 use cluster_proto::v1;
 use tonic::{Request, Response, Status};
 
 use super::ops;
 use crate::api::access::attributed;
-use crate::api::handle::ClusterHandle;
-use crate::fencing::lease::LeaseView;
-
-pub(crate) struct DrillService {
-    pub cluster: ClusterHandle,
-    pub lease: Arc<dyn LeaseView>,
-}
+use crate::api::grpc::GrpcState;
 
 #[tonic::async_trait]
-impl v1::drills_server::Drills for DrillService {
+impl v1::drills_server::Drills for GrpcState {
     async fn start_drill(
         &self,
         request: Request<v1::StartDrillRequest>,

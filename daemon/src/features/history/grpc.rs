@@ -6,16 +6,11 @@ use cluster_proto::v1;
 use futures_util::{Stream, StreamExt as _};
 use tonic::{Request, Response, Status};
 
-use super::events::{Start, Subscribers, SubscriptionError};
-
-/// The gRPC events service.
-pub struct EventsService {
-    /// The subscribers, shared with the HTTP API.
-    pub subscribers: Subscribers,
-}
+use super::events::{Start, SubscriptionError};
+use crate::api::grpc::GrpcState;
 
 #[tonic::async_trait]
-impl v1::events_server::Events for EventsService {
+impl v1::events_server::Events for GrpcState {
     type FollowStream = Pin<Box<dyn Stream<Item = Result<v1::FollowEventsReply, Status>> + Send>>;
 
     async fn follow(

@@ -1,34 +1,15 @@
 //! The gRPC service that gives a joining host its secrets.
 
 use cluster_proto::v1;
-use cluster_proto::v1::enrollment_server::{Enrollment, EnrollmentServer};
+use cluster_proto::v1::enrollment_server::Enrollment;
 use tonic::{Request, Response, Status};
 
 use super::ops::enrollment;
-use crate::api::handle::ClusterHandle;
+use crate::api::grpc::GrpcState;
 use crate::api::listener::Connection;
-use crate::sys::tls::Tls;
-
-pub(crate) struct EnrollmentService {
-    cluster: ClusterHandle,
-    enrollment: Option<enrollment::Enrollment>,
-    tls: Tls,
-}
-
-pub(crate) fn service(
-    cluster: ClusterHandle,
-    enrollment: Option<enrollment::Enrollment>,
-    tls: Tls,
-) -> EnrollmentServer<EnrollmentService> {
-    EnrollmentServer::new(EnrollmentService {
-        cluster,
-        enrollment,
-        tls,
-    })
-}
 
 #[tonic::async_trait]
-impl Enrollment for EnrollmentService {
+impl Enrollment for GrpcState {
     async fn enroll(
         &self,
         request: Request<v1::EnrollRequest>,

@@ -1,7 +1,5 @@
 //! The gRPC service for scheduled switchovers, scheduled restarts and member maintenance.
 
-use std::sync::Arc;
-
 use cluster_core::features::planned_work::commands::ScheduleSpec;
 use cluster_core::features::planned_work::state::schedule::{
     Conditions, Role, ScheduleSlot, ScheduledAction, version_number,
@@ -14,24 +12,12 @@ use tonic::{Request, Response, Status};
 use super::ops::maintenance;
 use super::ops::schedule::{self, latest_report, parse_due};
 use crate::api::access::attributed;
+use crate::api::grpc::GrpcState;
 use crate::api::grpc_errors::invalid;
-use crate::api::handle::{ClusterHandle, request_id};
+use crate::api::handle::request_id;
 use crate::features::status::cluster;
-use crate::fencing::lease::LeaseView;
 use crate::peer::wire;
-use crate::reconcile::local_status::{FailoverForecast, LocalStatus};
-
-/// The gRPC service for planned operations.
-pub struct PlannedService {
-    /// Reads the local status and proposes commands.
-    pub cluster: ClusterHandle,
-    /// Provides the monotonic clock.
-    pub lease: Arc<dyn LeaseView>,
-    /// Predicts the outcome of a failover.
-    pub forecast: Arc<dyn FailoverForecast>,
-    /// Lists the unlogged tables.
-    pub local: Arc<dyn crate::features::membership::local_control::LocalControl>,
-}
+use crate::reconcile::local_status::LocalStatus;
 
 /// Parses an optional member name, adding any error to `problems`.
 fn optional_member(field: &str, text: &str, problems: &mut Vec<String>) -> Option<MemberName> {
@@ -96,7 +82,7 @@ fn check_members_exist(
     }
 }
 
-impl PlannedService {
+impl GrpcState {
     /// Lists what would prevent `work` if it were due now.
     fn notes(&self, local_status: &LocalStatus, work: &ScheduledAction) -> Vec<String> {
         match work {
@@ -135,7 +121,7 @@ impl PlannedService {
 }
 
 #[tonic::async_trait]
-impl v1::planned_server::Planned for PlannedService {
+impl v1::planned_server::Planned for GrpcState {
     async fn schedule(
         &self,
         request: Request<v1::ScheduleRequest>,

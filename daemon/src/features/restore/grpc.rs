@@ -1,6 +1,5 @@
 //! The gRPC service for in-place point-in-time recovery of the cluster and for standalone restores.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_backup::format::restore_messages::{RestoreProgress, RestoredTables};
@@ -17,24 +16,12 @@ use super::ops;
 use super::sandboxes::Sandbox;
 use crate::api::access::attributed;
 use crate::api::error::OpError;
-use crate::api::handle::ClusterHandle;
-use crate::features::backups::control::RestoreControl;
+use crate::api::grpc::GrpcState;
 use crate::features::backups::error::RestoreError;
-use crate::fencing::lease::LeaseView;
 use crate::reconcile::local_status::LocalStatus;
 
 /// The progress messages that wait for a client.
 const PROGRESS_BUFFER: usize = 16;
-
-/// The gRPC restore service.
-pub struct RestoreService {
-    /// Reads the local status and proposes commands.
-    pub cluster: ClusterHandle,
-    /// Provides the monotonic clock for the age of reports.
-    pub lease: Arc<dyn LeaseView>,
-    /// Restore operations; `None` if this member has no readable repository.
-    pub planner: Option<Arc<dyn RestoreControl>>,
-}
 
 fn parse_target(params: Option<&v1::RestoreTarget>) -> Result<RestoreTarget, OpError> {
     let params = params.and_then(|target| target.target.as_ref());
@@ -148,7 +135,7 @@ fn tables_reply(restored: RestoredTables) -> v1::RestoreTablesReply {
     }
 }
 
-impl RestoreService {
+impl GrpcState {
     fn sandbox(&self, Sandbox { id, copy, until }: Sandbox) -> v1::Sandbox {
         v1::Sandbox {
             id,
@@ -161,13 +148,13 @@ impl RestoreService {
         }
     }
 
-    fn latest(&self) -> Response<v1::Restore> {
+    fn latest_restore(&self) -> Response<v1::Restore> {
         Response::new(latest_restore(&self.cluster.local_status()).unwrap_or_default())
     }
 }
 
 #[tonic::async_trait]
-impl v1::restores_server::Restores for RestoreService {
+impl v1::restores_server::Restores for GrpcState {
     async fn plan(
         &self,
         request: Request<v1::PlanRestoreRequest>,
@@ -175,7 +162,7 @@ impl v1::restores_server::Restores for RestoreService {
         let params = request.into_inner();
         let target = parse_target(params.target.as_ref())?;
         let backup = non_empty(params.backup);
-        let planner = self.planner.as_deref();
+        let planner = self.restores.as_deref();
         let (planned, notes) =
             ops::plan(&self.cluster, planner, &target, backup.as_deref()).await?;
         Ok(Response::new(v1::RestorePlan {
@@ -211,7 +198,7 @@ impl v1::restores_server::Restores for RestoreService {
             by: params.by,
         };
         ops::begin(&self.cluster, &params.request_id, spec).await?;
-        Ok(self.latest())
+        Ok(self.latest_restore())
     }
 
     async fn start_sandbox(
@@ -223,7 +210,7 @@ impl v1::restores_server::Restores for RestoreService {
         let backup = non_empty(params.backup);
         let sandbox = ops::start_sandbox(
             &self.cluster,
-            self.planner.as_deref(),
+            self.restores.as_deref(),
             &target,
             backup.as_deref(),
             &params.databases,
@@ -238,7 +225,7 @@ impl v1::restores_server::Restores for RestoreService {
         &self,
         _request: Request<v1::ListSandboxesRequest>,
     ) -> Result<Response<v1::ListSandboxesReply>, Status> {
-        let running = self.planner.iter().flat_map(|it| it.sandboxes().list());
+        let running = self.restores.iter().flat_map(|it| it.sandboxes().list());
         let sandboxes = running.map(|it| self.sandbox(it)).collect();
         Ok(Response::new(v1::ListSandboxesReply { sandboxes }))
     }
@@ -249,7 +236,7 @@ impl v1::restores_server::Restores for RestoreService {
     ) -> Result<Response<v1::Sandbox>, Status> {
         let v1::StopSandboxRequest { id, by } = attributed(request, |message| &mut message.by);
         let planner = self
-            .planner
+            .restores
             .as_ref()
             .ok_or_else(|| ops::no_repository(&self.cluster))?;
         let Some(stopped) = planner.sandboxes().stop(&id).await else {
@@ -272,7 +259,7 @@ impl v1::restores_server::Restores for RestoreService {
             return Err(OpError::invalid("a table is required").into());
         }
         let planner = self
-            .planner
+            .restores
             .clone()
             .ok_or_else(|| ops::no_repository(&self.cluster))?;
         tracing::info!(%target, by = params.by, "restoring tables");
@@ -321,7 +308,7 @@ impl v1::restores_server::Restores for RestoreService {
     ) -> Result<Response<v1::Restore>, Status> {
         let v1::EndRestoreRequest { by, dry_run } = attributed(request, |message| &mut message.by);
         Ok(match ops::confirm(&self.cluster, by, dry_run).await? {
-            true => self.latest(),
+            true => self.latest_restore(),
             false => Response::new(v1::Restore::default()),
         })
     }
@@ -332,6 +319,6 @@ impl v1::restores_server::Restores for RestoreService {
     ) -> Result<Response<v1::Restore>, Status> {
         let v1::EndRestoreRequest { by, dry_run } = attributed(request, |message| &mut message.by);
         ops::undo(&self.cluster, self.lease.now(), by, dry_run).await?;
-        Ok(self.latest())
+        Ok(self.latest_restore())
     }
 }

@@ -1,7 +1,5 @@
 //! The gRPC service that starts scrubs (data corruption checks) and lists their results.
 
-use std::sync::Arc;
-
 use cluster_core::features::scrubs;
 use cluster_core::{ClusterView, MemberName};
 use cluster_proto::v1;
@@ -9,16 +7,10 @@ use tonic::{Request, Response, Status};
 
 use super::ops;
 use crate::api::access::attributed;
-use crate::api::handle::ClusterHandle;
-use crate::fencing::lease::LeaseView;
-
-pub(crate) struct ScrubService {
-    pub cluster: ClusterHandle,
-    pub lease: Arc<dyn LeaseView>,
-}
+use crate::api::grpc::GrpcState;
 
 #[tonic::async_trait]
-impl v1::scrubs_server::Scrubs for ScrubService {
+impl v1::scrubs_server::Scrubs for GrpcState {
     async fn start_scrub(
         &self,
         request: Request<v1::StartScrubRequest>,

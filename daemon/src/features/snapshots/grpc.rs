@@ -1,30 +1,16 @@
 //! The gRPC service for cluster snapshots.
 
 use std::pin::Pin;
-use std::sync::Arc;
 
 use cluster_core::{Snapshot, SnapshotId};
 use cluster_proto::v1;
 use futures_util::{Stream, StreamExt};
 use tonic::{Request, Response, Status};
 
-use super::ops::{
-    CreateSnapshot, FileUnavailable, SnapshotStore, begin, cancel, local_file_size, read,
-};
+use super::ops::{CreateSnapshot, FileUnavailable, begin, cancel, local_file_size, read};
 use crate::api::access::attributed;
-use crate::api::handle::ClusterHandle;
-use crate::fencing::lease::LeaseView;
+use crate::api::grpc::GrpcState;
 use crate::reconcile::local_status::LocalStatus;
-
-/// The gRPC snapshot service.
-pub struct SnapshotService {
-    /// Reads the local status and proposes commands.
-    pub cluster: ClusterHandle,
-    /// Provides the monotonic clock.
-    pub lease: Arc<dyn LeaseView>,
-    /// The snapshot files on this member.
-    pub store: SnapshotStore,
-}
 
 type Chunks = Pin<Box<dyn Stream<Item = Result<v1::SnapshotChunk, Status>> + Send>>;
 
@@ -74,7 +60,7 @@ fn message(local_status: &LocalStatus, id: &SnapshotId, snapshot: &Snapshot) -> 
 }
 
 #[tonic::async_trait]
-impl v1::snapshots_server::Snapshots for SnapshotService {
+impl v1::snapshots_server::Snapshots for GrpcState {
     async fn create(
         &self,
         request: Request<v1::CreateSnapshotRequest>,
@@ -88,7 +74,7 @@ impl v1::snapshots_server::Snapshots for SnapshotService {
         };
         match begin(
             &self.cluster,
-            &self.store,
+            &self.snapshots,
             self.lease.now(),
             snapshot_request,
         )
@@ -167,7 +153,7 @@ impl v1::snapshots_server::Snapshots for SnapshotService {
         let failed = |error: std::io::Error| {
             Status::data_loss(format!("could not read snapshot {id}: {error}"))
         };
-        let content = read(&self.store, &id, bytes).await.map_err(failed)?;
+        let content = read(&self.snapshots, &id, bytes).await.map_err(failed)?;
         let chunks = content.map(|chunk| match chunk {
             Ok(data) => Ok(v1::SnapshotChunk {
                 data: data.to_vec(),

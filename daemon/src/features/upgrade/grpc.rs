@@ -1,7 +1,5 @@
 //! The gRPC service for major upgrades.
 
-use std::sync::Arc;
-
 use cluster_core::base::lease::BootTime;
 use cluster_core::features::sites::leader::upgrade_warning;
 use cluster_core::features::status::jobs::is_protection_pending;
@@ -13,17 +11,8 @@ use tonic::{Request, Response, Status};
 
 use super::ops;
 use crate::api::access::attributed;
-use crate::api::handle::ClusterHandle;
-use crate::fencing::lease::LeaseView;
+use crate::api::grpc::GrpcState;
 use crate::reconcile::local_status::LocalStatus;
-
-/// The gRPC upgrade service.
-pub struct UpgradeService {
-    /// Reads the local status and proposes commands.
-    pub cluster: ClusterHandle,
-    /// Provides the monotonic clock for the age of reports.
-    pub lease: Arc<dyn LeaseView>,
-}
 
 fn member_status(status: &LocalStatus, upgrade: &Upgrade, name: &MemberName) -> v1::UpgradeMember {
     let (spec, report) = (&upgrade.spec, status.reports.get(name).map(|it| &it.report));
@@ -100,8 +89,8 @@ fn describe(status: &LocalStatus, upgrade: &Upgrade, now: BootTime) -> v1::Upgra
     }
 }
 
-impl UpgradeService {
-    fn latest(&self) -> Response<v1::UpgradeReply> {
+impl GrpcState {
+    fn latest_upgrade(&self) -> Response<v1::UpgradeReply> {
         let status = self.cluster.local_status();
         let upgrade = status.state.upgrades.latest.as_ref();
         let upgrade = upgrade.map(|upgrade| {
@@ -118,7 +107,7 @@ impl UpgradeService {
 }
 
 #[tonic::async_trait]
-impl v1::upgrades_server::Upgrades for UpgradeService {
+impl v1::upgrades_server::Upgrades for GrpcState {
     async fn check_upgrade(
         &self,
         request: Request<v1::CheckUpgradeRequest>,
@@ -134,14 +123,14 @@ impl v1::upgrades_server::Upgrades for UpgradeService {
         request: Request<v1::StartUpgradeRequest>,
     ) -> Result<Response<v1::UpgradeReply>, Status> {
         ops::proceed(&self.cluster, self.lease.now(), &request.get_ref().id).await?;
-        Ok(self.latest())
+        Ok(self.latest_upgrade())
     }
 
     async fn get_upgrade(
         &self,
         _request: Request<v1::GetUpgradeRequest>,
     ) -> Result<Response<v1::UpgradeReply>, Status> {
-        Ok(self.latest())
+        Ok(self.latest_upgrade())
     }
 
     async fn undo_upgrade(
@@ -151,7 +140,7 @@ impl v1::upgrades_server::Upgrades for UpgradeService {
         let params = attributed(request, |message| &mut message.by);
         let (now, consent) = (self.lease.now(), (params.by, params.discard_commits));
         ops::undo(&self.cluster, now, &params.id, consent, params.dry_run).await?;
-        Ok(self.latest())
+        Ok(self.latest_upgrade())
     }
 
     async fn redo_upgrade(
@@ -161,7 +150,7 @@ impl v1::upgrades_server::Upgrades for UpgradeService {
         let params = attributed(request, |message| &mut message.by);
         let (now, consent) = (self.lease.now(), (params.by, params.discard_commits));
         ops::redo(&self.cluster, now, &params.id, consent, params.dry_run).await?;
-        Ok(self.latest())
+        Ok(self.latest_upgrade())
     }
 
     async fn confirm_upgrade(
@@ -177,6 +166,6 @@ impl v1::upgrades_server::Upgrades for UpgradeService {
             params.dry_run,
         )
         .await?;
-        Ok(self.latest())
+        Ok(self.latest_upgrade())
     }
 }

@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use crate::api::handle::ClusterHandle;
+use crate::api::grpc::GrpcState;
 use crate::features::endpoint::dsn::DsnRole;
 use crate::features::status::cluster::wire_role;
 use crate::features::status::topology::{self, MemberFacts, Role};
@@ -21,19 +21,6 @@ use crate::reconcile::local_status::LocalStatus;
 /// Watchers also poll at this interval, because a lease can expire and reports can become stale
 /// without a status update.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-
-/// The gRPC discovery service.
-pub struct DiscoveryService {
-    cluster: ClusterHandle,
-    lease: Arc<dyn LeaseView>,
-}
-
-impl DiscoveryService {
-    /// Creates the service.
-    pub fn new(cluster: ClusterHandle, lease: Arc<dyn LeaseView>) -> DiscoveryService {
-        DiscoveryService { cluster, lease }
-    }
-}
 
 fn endpoint(facts: &MemberFacts<'_>) -> Option<v1::Endpoint> {
     let (host, port) = topology::host_and_port(&facts.member.addresses.postgres)?;
@@ -97,7 +84,7 @@ fn without_lag(mut topology: v1::Topology) -> v1::Topology {
 }
 
 #[tonic::async_trait]
-impl v1::discovery_server::Discovery for DiscoveryService {
+impl v1::discovery_server::Discovery for GrpcState {
     async fn get(
         &self,
         _request: Request<v1::GetTopologyRequest>,

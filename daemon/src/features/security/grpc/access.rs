@@ -1,23 +1,15 @@
 //! The gRPC service for named tokens and the roles of client certificates.
 
 use cluster_proto::v1;
-use cluster_proto::v1::access_server::{Access, AccessServer};
+use cluster_proto::v1::access_server::Access;
 use tonic::{Request, Response, Status};
 
 use crate::api::access::{Caller, attributed};
-use crate::api::handle::ClusterHandle;
+use crate::api::grpc::GrpcState;
 use crate::features::security::ops::access;
 
-pub(crate) struct AccessService {
-    cluster: ClusterHandle,
-}
-
-pub(crate) fn service(cluster: ClusterHandle) -> AccessServer<AccessService> {
-    AccessServer::new(AccessService { cluster })
-}
-
 #[tonic::async_trait]
-impl Access for AccessService {
+impl Access for GrpcState {
     async fn create_token(
         &self,
         request: Request<v1::CreateTokenRequest>,

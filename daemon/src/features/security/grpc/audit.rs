@@ -6,26 +6,17 @@ use std::sync::Arc;
 use cluster_core::features::security::state::audit::check::{AuditRange, AuditTrailer};
 use cluster_core::features::security::state::audit::{AuditChain, AuditEntry};
 use cluster_proto::v1;
-use cluster_proto::v1::audit_server::{Audit, AuditServer};
+use cluster_proto::v1::audit_server::Audit;
 use futures_util::{Stream, StreamExt as _, stream};
 use tonic::{Request, Response, Status};
 
-use crate::api::handle::ClusterHandle;
-use crate::features::security::audit::{AuditLog, Filter, retained, segments};
+use crate::api::grpc::GrpcState;
+use crate::features::security::audit::{Filter, retained, segments};
 
 /// An encoded entry has at most 4.5 kB, so a message stays below 1 MB.
 const MAX_ENTRIES: usize = 200;
 
 type ExportReply = Result<v1::ExportAuditReply, Status>;
-
-pub(crate) struct AuditService {
-    cluster: ClusterHandle,
-    log: AuditLog,
-}
-
-pub(crate) fn service(cluster: ClusterHandle, log: AuditLog) -> AuditServer<AuditService> {
-    AuditServer::new(AuditService { cluster, log })
-}
 
 fn unreadable(error: impl std::fmt::Display) -> Status {
     Status::unavailable(format!("could not access the audit log: {error}"))
@@ -50,7 +41,7 @@ fn export_replies(entries: Result<Vec<AuditEntry>, Status>) -> Vec<ExportReply> 
 }
 
 #[tonic::async_trait]
-impl Audit for AuditService {
+impl Audit for GrpcState {
     async fn list_audit(
         &self,
         request: Request<v1::ListAuditRequest>,
@@ -73,14 +64,14 @@ impl Audit for AuditService {
             since_unix_ms: params.since_unix_ms,
             actor: params.actor,
         };
-        self.log.await_replication().await;
+        self.audit.await_replication().await;
         let state = Arc::clone(&self.cluster.local_status().state);
-        let page = self.log.list(&state, &filter).await.map_err(unreadable)?;
+        let page = self.audit.list(&state, &filter).await.map_err(unreadable)?;
         Ok(Response::new(v1::ListAuditReply {
             entries: encode(&page.entries)?,
             next_before: page.next_before.unwrap_or(0),
             missing: page.missing,
-            waiting: self.log.waiting(),
+            waiting: self.audit.waiting(),
         }))
     }
 
@@ -90,7 +81,7 @@ impl Audit for AuditService {
         &self,
         _request: Request<v1::ExportAuditRequest>,
     ) -> Result<Response<Self::ExportAuditStream>, Status> {
-        self.log.await_replication().await;
+        self.audit.await_replication().await;
         let state = Arc::clone(&self.cluster.local_status().state);
         let mut ranges = Vec::new();
         let mut parts: Vec<(AuditRange, u64)> = Vec::new();
@@ -104,7 +95,7 @@ impl Audit for AuditService {
             trailer: serde_json::to_string(&AuditTrailer { ranges }).map_err(unreadable)?,
             entries: Vec::new(),
         });
-        let log = self.log.clone();
+        let log = self.audit.clone();
         let read = stream::iter(parts).then(move |(range, segment)| {
             let (log, state) = (log.clone(), Arc::clone(&state));
             async move {
@@ -121,14 +112,14 @@ impl Audit for AuditService {
         &self,
         _request: Request<v1::VerifyAuditRequest>,
     ) -> Result<Response<v1::VerifyAuditReply>, Status> {
-        self.log.await_replication().await;
+        self.audit.await_replication().await;
         let status = self.cluster.local_status();
-        let found = self.log.verify(&status.state).await.map_err(unreadable)?;
+        let found = self.audit.verify(&status.state).await.map_err(unreadable)?;
         Ok(Response::new(v1::VerifyAuditReply {
             member: status.me.to_string(),
             problems: found.problems,
             gaps: found.gaps,
-            waiting: self.log.waiting(),
+            waiting: self.audit.waiting(),
         }))
     }
 }

@@ -8,31 +8,18 @@ use cluster_core::features::security::state::tls::{Authority, TlsMode};
 use cluster_core::{ClusterState, MemberName};
 use cluster_host::clock::now_unix_ms;
 use cluster_proto::v1;
-use cluster_proto::v1::certificates_server::{Certificates, CertificatesServer};
+use cluster_proto::v1::certificates_server::Certificates;
 use tonic::{Request, Response, Status};
 
 use crate::api::access::attribute;
-use crate::api::handle::ClusterHandle;
+use crate::api::grpc::GrpcState;
 use crate::features::security::certificates::Error;
 use crate::features::security::ops::certificates::{
     CertificateRequest, RotationStage, TlsOperation,
 };
-use crate::sys::secret::ClusterSecret;
 
-pub(crate) struct CertificateService {
-    cluster: ClusterHandle,
-    secret: ClusterSecret,
-}
-
-pub(crate) fn service(
-    cluster: ClusterHandle,
-    secret: ClusterSecret,
-) -> CertificatesServer<CertificateService> {
-    CertificatesServer::new(CertificateService { cluster, secret })
-}
-
-impl CertificateService {
-    fn operation(&self, by: String, dry_run: bool) -> TlsOperation<'_> {
+impl GrpcState {
+    fn tls_operation(&self, by: String, dry_run: bool) -> TlsOperation<'_> {
         TlsOperation {
             cluster: &self.cluster,
             secret: &self.secret,
@@ -41,7 +28,7 @@ impl CertificateService {
         }
     }
 
-    fn change_reply(&self, pending: &[MemberName]) -> Response<v1::TlsChangeReply> {
+    fn tls_change_reply(&self, pending: &[MemberName]) -> Response<v1::TlsChangeReply> {
         Response::new(v1::TlsChangeReply {
             status: Some(tls_status(&self.cluster.local_status().state)),
             pending: pending.iter().map(ToString::to_string).collect(),
@@ -50,7 +37,7 @@ impl CertificateService {
 }
 
 #[tonic::async_trait]
-impl Certificates for CertificateService {
+impl Certificates for GrpcState {
     async fn get_tls_status(
         &self,
         _request: Request<v1::GetTlsStatusRequest>,
@@ -77,9 +64,9 @@ impl Certificates for CertificateService {
                 return Err(Status::invalid_argument(text));
             }
         };
-        let operation = self.operation(by, request.dry_run);
+        let operation = self.tls_operation(by, request.dry_run);
         let pending = operation.set_mode(mode).await?;
-        Ok(self.change_reply(&pending))
+        Ok(self.tls_change_reply(&pending))
     }
 
     async fn issue_certificate(
@@ -95,7 +82,7 @@ impl Certificates for CertificateService {
             public_key: request.public_key,
             lifetime: Duration::from_secs(request.lifetime_seconds),
         };
-        let operation = self.operation(by, request.dry_run);
+        let operation = self.tls_operation(by, request.dry_run);
         let issued = operation.issue(wanted).await?;
         let mut reply = v1::IssueCertificateReply {
             bundle: self.cluster.local_status().state.security.tls.bundle(),
@@ -124,9 +111,9 @@ impl Certificates for CertificateService {
                 return Err(Status::invalid_argument(text));
             }
         };
-        let operation = self.operation(by, request.dry_run);
+        let operation = self.tls_operation(by, request.dry_run);
         let pending = operation.rotate(stage).await?;
-        Ok(self.change_reply(&pending))
+        Ok(self.tls_change_reply(&pending))
     }
 }
 

@@ -8,12 +8,9 @@ use tonic::{Request, Response, Status};
 
 use crate::api::access::attributed;
 use crate::api::error::OpError;
-use crate::features::sites::handoff::report::{HandoffContext, HandoffReport, ReportRequest};
+use crate::api::grpc::GrpcState;
+use crate::features::sites::handoff::report::{HandoffReport, ReportRequest};
 use crate::features::sites::handoff::steps::Change;
-
-pub(crate) struct HandoffService {
-    pub context: HandoffContext,
-}
 
 fn by(change: &mut Option<v1::HandoffChange>) -> &mut String {
     &mut change.get_or_insert_default().by
@@ -36,12 +33,12 @@ fn read_report_request(request: v1::HandoffReportRequest) -> ReportRequest {
 }
 
 #[tonic::async_trait]
-impl v1::handoffs_server::Handoffs for HandoffService {
+impl v1::handoffs_server::Handoffs for GrpcState {
     async fn get_handoff(
         &self,
         _request: Request<v1::GetHandoffRequest>,
     ) -> Result<Response<v1::HandoffStatus>, Status> {
-        Ok(Response::new(self.context.status()))
+        Ok(Response::new(self.handoffs.status()))
     }
 
     async fn report_timestamp(
@@ -49,7 +46,7 @@ impl v1::handoffs_server::Handoffs for HandoffService {
         request: Request<v1::HandoffReportRequest>,
     ) -> Result<Response<v1::HandoffReport>, Status> {
         let request = read_report_request(request.into_inner());
-        let report = self.context.report(&request).await?;
+        let report = self.handoffs.report(&request).await?;
         Ok(Response::new(report.encode()))
     }
 
@@ -59,8 +56,8 @@ impl v1::handoffs_server::Handoffs for HandoffService {
     ) -> Result<Response<v1::HandoffStatus>, Status> {
         let v1::ResetStateRequest { change, token } =
             attributed(request, |message| by(&mut message.change));
-        self.context.resolve(&token, &read_change(change)).await?;
-        Ok(Response::new(self.context.status()))
+        self.handoffs.resolve(&token, &read_change(change)).await?;
+        Ok(Response::new(self.handoffs.status()))
     }
 
     async fn begin_handoff_step(
@@ -71,8 +68,8 @@ impl v1::handoffs_server::Handoffs for HandoffService {
             attributed(request, |message| by(&mut message.change));
         let step = step.parse::<HandoffStep>();
         let step = step.map_err(|_| OpError::invalid("step: not a step of a handoff"))?;
-        self.context.begin(step, &read_change(change)).await?;
-        Ok(Response::new(self.context.status()))
+        self.handoffs.begin(step, &read_change(change)).await?;
+        Ok(Response::new(self.handoffs.status()))
     }
 
     async fn hand_off_database(
@@ -83,10 +80,10 @@ impl v1::handoffs_server::Handoffs for HandoffService {
         let request = read_report_request(params.report.unwrap_or_default());
         let oldest = params.oldest_acceptable.as_deref();
         let change = read_change(params.change);
-        let report = self.context.hand_off_database(&request, oldest, &change);
+        let report = self.handoffs.hand_off_database(&request, oldest, &change);
         Ok(Response::new(v1::HandOffDatabaseReply {
             report: report.await?.as_ref().map(HandoffReport::encode),
-            status: Some(self.context.status()),
+            status: Some(self.handoffs.status()),
         }))
     }
 
@@ -95,7 +92,7 @@ impl v1::handoffs_server::Handoffs for HandoffService {
         request: Request<v1::HandoffChange>,
     ) -> Result<Response<v1::HandoffStatus>, Status> {
         let change = read_change(Some(attributed(request, |message| &mut message.by)));
-        self.context.cancel(&change).await?;
-        Ok(Response::new(self.context.status()))
+        self.handoffs.cancel(&change).await?;
+        Ok(Response::new(self.handoffs.status()))
     }
 }

@@ -1,7 +1,5 @@
 //! The gRPC service for site switchovers, demotions and the return of a lost site.
 
-use std::sync::Arc;
-
 use cluster_core::base::remote_primary::RemotePrimary;
 use cluster_core::features::sites::role_change::Progress;
 use cluster_core::{ClusterView, RequestId};
@@ -10,24 +8,17 @@ use tonic::{Request, Response, Status};
 
 use crate::api::access::attributed;
 use crate::api::error::OpError;
-use crate::api::handle::{ClusterHandle, request_id};
+use crate::api::grpc::GrpcState;
+use crate::api::handle::request_id;
 use crate::features::sites::roles::{self, RolePlan};
-use crate::fencing::lease::LeaseView;
-use crate::reconcile::local_status::ValidateSettings;
 
-pub(crate) struct SiteRoleService {
-    pub cluster: ClusterHandle,
-    pub lease: Arc<dyn LeaseView>,
-    pub validator: Arc<dyn ValidateSettings>,
-}
-
-impl SiteRoleService {
+impl GrpcState {
     fn with_view<T>(&self, query: impl FnOnce(&ClusterView) -> T) -> T {
         let local_status = self.cluster.local_status();
         local_status.with_view(self.lease.now(), query)
     }
 
-    async fn submit(
+    async fn submit_role_plan(
         &self,
         mut plan: RolePlan,
         dry_run: bool,
@@ -48,7 +39,7 @@ impl SiteRoleService {
 }
 
 #[tonic::async_trait]
-impl v1::site_roles_server::SiteRoles for SiteRoleService {
+impl v1::site_roles_server::SiteRoles for GrpcState {
     async fn switch_site(
         &self,
         request: Request<v1::SiteRoleRequest>,
@@ -56,7 +47,7 @@ impl v1::site_roles_server::SiteRoles for SiteRoleService {
         let params = attributed(request, |message| &mut message.by);
         let id = request_id(&params.request_id)?;
         let plan = self.with_view(|view| roles::switchover(view, id, &params.by))?;
-        self.submit(plan, params.dry_run).await
+        self.submit_role_plan(plan, params.dry_run).await
     }
 
     async fn demote_site(
@@ -74,7 +65,7 @@ impl v1::site_roles_server::SiteRoles for SiteRoleService {
                 roles::demotion(view, id, &to, &params.by)
             }
         })?;
-        self.submit(plan, params.dry_run).await
+        self.submit_role_plan(plan, params.dry_run).await
     }
 
     async fn abort_demotion(
@@ -83,7 +74,7 @@ impl v1::site_roles_server::SiteRoles for SiteRoleService {
     ) -> Result<Response<v1::SiteRoleReply>, Status> {
         let params = attributed(request, |message| &mut message.by);
         let plan = self.with_view(|view| roles::abort(view, &params.request_id, &params.by))?;
-        self.submit(plan, params.dry_run).await
+        self.submit_role_plan(plan, params.dry_run).await
     }
 
     async fn get_demotion(
@@ -114,7 +105,7 @@ impl v1::site_roles_server::SiteRoles for SiteRoleService {
     ) -> Result<Response<v1::SiteRoleReply>, Status> {
         let params = attributed(request, |message| &mut message.by);
         let plan = self.with_view(|view| roles::confirm_active(view, &params.by))?;
-        self.submit(plan, params.dry_run).await
+        self.submit_role_plan(plan, params.dry_run).await
     }
 
     async fn list_diverged(
@@ -139,6 +130,6 @@ impl v1::site_roles_server::SiteRoles for SiteRoleService {
     ) -> Result<Response<v1::SiteRoleReply>, Status> {
         let params = attributed(request, |message| &mut message.by);
         let plan = self.with_view(|view| roles::discard(view, &params.by))?;
-        self.submit(plan, params.dry_run).await
+        self.submit_role_plan(plan, params.dry_run).await
     }
 }

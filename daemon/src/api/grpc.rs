@@ -1,0 +1,36 @@
+//! The state of the gRPC handlers. Each feature implements its services for it.
+
+use std::sync::Arc;
+
+use super::handle::ClusterHandle;
+use crate::features::backups::control::{BackupControl, RestoreControl};
+use crate::features::history::events::Subscribers;
+use crate::features::membership::local_control::LocalControl;
+use crate::features::membership::ops::enrollment::Enrollment;
+use crate::features::quorum_recovery::surveyor::Surveyor;
+use crate::features::security::audit::AuditLog;
+use crate::features::sites::handoff::report::HandoffContext;
+use crate::features::snapshots::ops::SnapshotStore;
+use crate::fencing::lease::LeaseView;
+use crate::reconcile::local_status::{FailoverForecast, ValidateSettings};
+use crate::sys::secret::ClusterSecret;
+use crate::sys::tls::Tls;
+
+/// State shared by the gRPC handlers. The server's `Dependencies` and `Options` describe the fields.
+pub(crate) struct GrpcState {
+    pub cluster: ClusterHandle,
+    pub lease: Arc<dyn LeaseView>,
+    pub local: Arc<dyn LocalControl>,
+    pub validator: Arc<dyn ValidateSettings>,
+    pub forecast: Arc<dyn FailoverForecast>,
+    pub backups: Option<Arc<dyn BackupControl>>,
+    pub restores: Option<Arc<dyn RestoreControl>>,
+    pub snapshots: SnapshotStore,
+    pub subscribers: Subscribers,
+    pub handoffs: HandoffContext,
+    pub surveyor: Surveyor,
+    pub audit: AuditLog,
+    pub enrollment: Option<Enrollment>,
+    pub secret: ClusterSecret,
+    pub tls: Tls,
+}
