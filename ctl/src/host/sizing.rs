@@ -14,7 +14,7 @@ use toml::Table;
 
 use super::config::{Candidate, Effective, PostgresTable};
 use super::{Host, Member, Secrets, systemd};
-use crate::client::Client;
+use crate::client::{Admin, Client};
 use crate::exit::CliError;
 use crate::output::Report;
 
@@ -229,8 +229,7 @@ pub async fn warn_if_too_small(client: &Client, member: &Member) -> Result<(), C
     let Some(postgres) = effective(member)?.postgres else {
         return Ok(());
     };
-    let read =
-        client.read(|mut admin| async move { admin.get_settings(v1::GetSettingsRequest {}).await });
+    let read = client.read(v1::GetSettingsRequest {}, Admin::get_settings);
     let rows = Box::pin(read).await?.rows.into_iter();
     let shared = rows.filter_map(|row| {
         let name = row.key.strip_prefix("parameters.")?;

@@ -4,7 +4,7 @@ use cluster_core::features::settings::literal;
 use cluster_proto::v1;
 
 use super::Host;
-use crate::client::Client;
+use crate::client::{Admin, Client};
 use crate::exit::CliError;
 use crate::request::requester;
 
@@ -18,8 +18,7 @@ impl Host {
             return Ok(());
         };
         let key = format!("zones.{member}");
-        let read = client
-            .read(|mut admin| async move { admin.get_settings(v1::GetSettingsRequest {}).await });
+        let read = client.read(v1::GetSettingsRequest {}, Admin::get_settings);
         if Box::pin(read)
             .await?
             .rows
@@ -39,9 +38,7 @@ impl Host {
             ..v1::ChangeSettingsRequest::default()
         };
         self.mark_changed();
-        let change = client.change(None, message, |mut admin, request| async move {
-            admin.change_settings(request).await
-        });
+        let change = client.change(None, message, Admin::change_settings);
         Box::pin(change).await.map(drop)
     }
 }

@@ -15,7 +15,7 @@ use super::init::{self, FOLLOWING, UNFINISHED};
 use super::invite::{self, paired_site};
 use super::join::{self, authority, enroll, member};
 use super::join_string::{JoinString, Purpose};
-use crate::client::Client;
+use crate::client::{Admin, Client};
 use crate::context::Context;
 use crate::exit::{CliError, ExitKind};
 use crate::features::settings;
@@ -162,8 +162,7 @@ async fn configure(
     first.keys.remove("join_only");
     let table = entry("standby_cluster", source.to_string());
     first.keys.insert("settings".into(), table);
-    let read =
-        client.read(|mut admin| async move { admin.get_settings(v1::GetSettingsRequest {}).await });
+    let read = client.read(v1::GetSettingsRequest {}, Admin::get_settings);
     let rows = Box::pin(read).await?.rows.into_iter();
     let copied: Vec<_> = rows.map(|row| (row.key, row.value)).collect();
     init::clients::admit(&mut first, &hba, &copied)?;

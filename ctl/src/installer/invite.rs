@@ -92,9 +92,8 @@ pub async fn create(
         by: requester(Some("join string")),
         dry_run: false,
     };
-    let call =
-        |channel, request| async move { AccessClient::new(channel).create_token(request).await };
-    let token = Box::pin(client.change_on(None, message, call)).await?.token;
+    let call = AccessClient::create_token;
+    let token = Box::pin(client.change(None, message, call)).await?.token;
     let join_string = JoinString {
         endpoints,
         authority,
@@ -170,11 +169,12 @@ async fn probe(client: &Client, address: &str) -> Result<Fingerprint, CliError> 
 
 /// Expired tokens would otherwise stay listed until the cluster runs out of credentials.
 async fn revoke_expired(client: &Client) -> Result<(), CliError> {
-    let list = |channel| async move {
-        let request = v1::ListCredentialsRequest {};
-        AccessClient::new(channel).list_credentials(request).await
-    };
-    for credential in client.read_on(list).await?.credentials {
+    let list = AccessClient::list_credentials;
+    for credential in client
+        .read(v1::ListCredentialsRequest {}, list)
+        .await?
+        .credentials
+    {
         if credential.kind != "token" || !credential.is_expired || !is_join_token(&credential.name)
         {
             continue;
@@ -190,12 +190,8 @@ async fn revoke_expired(client: &Client) -> Result<(), CliError> {
 
 /// Revokes the token of the join string with which `client` connects.
 pub(super) async fn revoke_used(client: &Client) -> Result<(), CliError> {
-    let ask = |channel| async move {
-        AccessClient::new(channel)
-            .who_am_i(v1::WhoAmIRequest {})
-            .await
-    };
-    let actor = client.read_on(ask).await?.actor;
+    let ask = AccessClient::who_am_i;
+    let actor = client.read(v1::WhoAmIRequest {}, ask).await?.actor;
     match actor.strip_prefix("token:") {
         Some(name) => revoke(client, name.to_owned(), "used join string").await,
         // It has expired or is revoked already.
@@ -209,7 +205,6 @@ async fn revoke(client: &Client, name: String, reason: &str) -> Result<(), CliEr
         by: requester(Some(reason)),
         dry_run: false,
     };
-    let call =
-        |channel, request| async move { AccessClient::new(channel).revoke_token(request).await };
-    client.change_on(None, message, call).await.map(drop)
+    let call = AccessClient::revoke_token;
+    client.change(None, message, call).await.map(drop)
 }

@@ -6,9 +6,9 @@ use std::time::Duration;
 use cluster_proto::v1;
 use cluster_proto::v1::repository_client::RepositoryClient;
 use cluster_proto::v1::restore_target::Target;
-use tonic::{Request, Response, Status};
+use tonic::Request;
 
-use crate::client::Channel;
+use crate::client::rpc::{Reply, Service, invoke};
 use crate::context::Context;
 use crate::exit::{CliError, ExitKind};
 use crate::features::restore::args::RestoreTarget;
@@ -43,13 +43,13 @@ pub(crate) async fn switch_wal(context: &Context, status: &v1::Status) {
 
 /// Sends `message` to each eligible member until one accepts it. Standbys come first, to keep the
 /// load off the primary.
-pub(crate) async fn call_first_capable_member<M: Clone, T>(
+pub(crate) async fn call_first_capable_member<S: Service, M: Clone, T>(
     context: &Context,
     wanted: Option<&str>,
     status: &v1::Status,
     timeout: Duration,
     message: M,
-    call: impl AsyncFn(Channel, Request<M>) -> Result<Response<T>, Status>,
+    call: impl AsyncFn(&mut S, Request<M>) -> Reply<T>,
 ) -> Result<T, CliError> {
     let is_wanted = |name: &str| wanted.is_none_or(|wanted| wanted == name);
     let mut members: Vec<_> = status.members.iter().collect();
@@ -75,7 +75,7 @@ pub(crate) async fn call_first_capable_member<M: Clone, T>(
             }
         };
         let request = context.client.authorised(message.clone())?;
-        let response = call(channel, request);
+        let response = invoke(&call, channel, request);
         match tokio::time::timeout(timeout, response).await {
             Ok(Ok(response)) => return Ok(response.into_inner()),
             Ok(Err(status)) if status.code() != tonic::Code::FailedPrecondition => {

@@ -89,9 +89,8 @@ async fn start(
         dry_run,
         ..message.clone()
     };
-    let call =
-        |channel, request| async move { DrillsClient::new(channel).start_drill(request).await };
-    let reply = Box::pin(context.client.change_on(None, message, call)).await?;
+    let call = DrillsClient::start_drill;
+    let reply = Box::pin(context.client.change(None, message, call)).await?;
     reply.drill.ok_or_else(no_drill)
 }
 
@@ -99,9 +98,8 @@ pub(crate) async fn cancel(context: &Context, reason: Option<&str>) -> Result<()
     let message = v1::CancelDrillRequest {
         by: requester(reason),
     };
-    let call =
-        |channel, request| async move { DrillsClient::new(channel).cancel_drill(request).await };
-    let reply = Box::pin(context.client.change_on(None, message, call)).await?;
+    let call = DrillsClient::cancel_drill;
+    let reply = Box::pin(context.client.change(None, message, call)).await?;
     context.write(&report(&reply.drill.ok_or_else(no_drill)?))
 }
 
@@ -111,8 +109,8 @@ fn no_drill() -> CliError {
 
 async fn list(context: &Context) -> Result<Vec<v1::Drill>, CliError> {
     let request = v1::ListDrillsRequest {};
-    let call = |channel| async move { DrillsClient::new(channel).list_drills(request).await };
-    Ok(Box::pin(context.client.read_on(call)).await?.drills)
+    let call = DrillsClient::list_drills;
+    Ok(Box::pin(context.client.read(request, call)).await?.drills)
 }
 
 /// Polls any member, so that the loss of one does not interrupt the command.

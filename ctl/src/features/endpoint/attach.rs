@@ -43,9 +43,8 @@ pub(super) async fn invite(context: &Context, args: &InviteHost) -> Result<(), C
         by: requester(Some("application host")),
         dry_run: false,
     };
-    let call =
-        |channel, request| async move { AccessClient::new(channel).create_token(request).await };
-    let token = Box::pin(context.client.change_on(None, message, call))
+    let call = AccessClient::create_token;
+    let token = Box::pin(context.client.change(None, message, call))
         .await?
         .token;
     let string = JoinString {
@@ -149,12 +148,8 @@ pub(super) async fn attach(global: &Global, args: &Attach) -> Result<(), CliErro
     };
     let cluster = KnownCluster::of(fetch(&client).await?)
         .ok_or_else(|| refused("the cluster has no built-in CA"))?;
-    let who = |channel| async move {
-        AccessClient::new(channel)
-            .who_am_i(v1::WhoAmIRequest {})
-            .await
-    };
-    if !Box::pin(client.read_on(who))
+    let who = AccessClient::who_am_i;
+    if !Box::pin(client.read(v1::WhoAmIRequest {}, who))
         .await?
         .actor
         .starts_with("token:")

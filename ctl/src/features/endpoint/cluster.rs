@@ -26,12 +26,8 @@ const FAILURE_LIMIT: Duration = Duration::from_secs(12);
 const MOVE_LIMIT: Duration = Duration::from_secs(3);
 
 pub(super) async fn fetch(client: &Client) -> Result<v1::EndpointStatus, CliError> {
-    let call = |channel| async move {
-        PoolersClient::new(channel)
-            .get_endpoint(v1::GetEndpointRequest {})
-            .await
-    };
-    Box::pin(client.read_on(call)).await
+    let call = PoolersClient::get_endpoint;
+    Box::pin(client.read(v1::GetEndpointRequest {}, call)).await
 }
 
 pub(super) async fn status(context: &Context) -> Result<(), CliError> {

@@ -6,6 +6,7 @@ use cluster_core::features::endpoint::dsn::{self, CA_NOTE, LIST_WARNING, Target}
 use cluster_proto::v1;
 
 use super::args::{Dsn, DsnForm, DsnRole};
+use crate::client::Admin;
 use crate::context::Context;
 use crate::exit::{CliError, ExitKind};
 use crate::features::membership::members::server_version;
@@ -113,13 +114,7 @@ async fn fetch_dsn(context: &Context, role: &str) -> Result<v1::Dsn, CliError> {
     let request = v1::DsnRequest {
         role: role.to_owned(),
     };
-    context
-        .client
-        .read(|mut admin| {
-            let request = request.clone();
-            async move { admin.get_dsn(request).await }
-        })
-        .await
+    context.client.read(request, Admin::get_dsn).await
 }
 
 /// Prints the version of clusterctl and, if the cluster is reachable, of each member.

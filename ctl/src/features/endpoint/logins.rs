@@ -14,8 +14,8 @@ use cluster_proto::v1;
 use clusterd_guard::privileges::Account;
 
 use super::attachment::Login;
-use crate::client::Client;
 use crate::client::follow::Deadline;
+use crate::client::{Admin, Client};
 use crate::exit::CliError;
 use crate::host::{files, process, refused};
 
@@ -33,10 +33,7 @@ pub(super) async fn rehearse(
     owner: &Account,
 ) -> Result<(), CliError> {
     let role = "primary".to_owned();
-    let dsn = client.read(|mut admin| {
-        let request = v1::DsnRequest { role: role.clone() };
-        async move { admin.get_dsn(request).await }
-    });
+    let dsn = client.read(v1::DsnRequest { role }, Admin::get_dsn);
     let servers = Box::pin(dsn).await?.servers;
     let primary = servers.first().and_then(|it| it.parse::<Address>().ok());
     let primary = primary.ok_or_else(|| refused("the cluster has no primary"))?;

@@ -6,6 +6,7 @@ use serde_json::json;
 
 use super::args::History;
 use super::story::{self, Story, impact, title_and_cause};
+use crate::client::Admin;
 use crate::context::Context;
 use crate::exit::CliError;
 use crate::options::Format;
@@ -22,7 +23,7 @@ pub async fn report(context: &Context, args: History) -> Result<Report, CliError
     let limit = if is_short { 0 } else { args.limit };
     let response = context
         .client
-        .read(|mut admin| async move { admin.get_history(v1::GetHistoryRequest { limit }).await })
+        .read(v1::GetHistoryRequest { limit }, Admin::get_history)
         .await?;
     let mut report = render(&response, context.paint);
     if is_short {

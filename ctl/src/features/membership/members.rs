@@ -3,6 +3,7 @@
 use cluster_proto::v1;
 
 use super::args::{Add, Remove, Replace};
+use crate::client::Admin;
 use crate::context::Context;
 use crate::exit::CliError;
 use crate::output::{Align, Paint, Report, confirm};
@@ -80,9 +81,7 @@ pub async fn add(context: &Context, args: &Add) -> Result<(), CliError> {
     };
     let response = context
         .client
-        .change(None, message, |mut admin, request| async move {
-            admin.add_member(request).await
-        })
+        .change(None, message, Admin::add_member)
         .await?;
     context.write(&Report::single("text", &response.text))
 }
@@ -110,9 +109,7 @@ pub async fn remove(context: &Context, args: &Remove) -> Result<(), CliError> {
     };
     let response = context
         .client
-        .change(None, message, |mut admin, request| async move {
-            admin.remove_member(request).await
-        })
+        .change(None, message, Admin::remove_member)
         .await?;
     context.write(&Report::single("text", &response.text))
 }
@@ -141,9 +138,7 @@ pub async fn replace(context: &Context, args: &Replace) -> Result<(), CliError> 
     };
     let response = context
         .client
-        .change(None, message, |mut admin, request| async move {
-            admin.replace_member(request).await
-        })
+        .change(None, message, Admin::replace_member)
         .await?;
     context.write(&Report::single("text", &response.text))
 }

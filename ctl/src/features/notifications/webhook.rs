@@ -10,7 +10,6 @@ use cluster_proto::v1::{self, secrets_client::SecretsClient};
 use serde_json::json;
 
 use super::args::{AddWebhook, RemoveWebhook, TestWebhook, WebhookCommand};
-use crate::client::Channel;
 use crate::client::follow::Deadline;
 use crate::context::Context;
 use crate::exit::{CliError, ExitKind, refused, usage};
@@ -177,8 +176,7 @@ async fn add(context: &Context, args: &AddWebhook) -> Result<(), CliError> {
 }
 
 async fn store(member: &Member, message: &v1::StoreWebhookRequest) -> Result<(), CliError> {
-    let call =
-        async |channel: Channel, request| SecretsClient::new(channel).store_webhook(request).await;
+    let call = SecretsClient::store_webhook;
     Box::pin(member.call(message.clone(), call)).await.map(drop)
 }
 
@@ -190,8 +188,7 @@ async fn send_test(member: &Member, name: &str, revision: Option<u64>) -> Result
         name: name.to_owned(),
         revision: revision.unwrap_or_default(),
     };
-    let call =
-        async |channel: Channel, request| SecretsClient::new(channel).test_webhook(request).await;
+    let call = SecretsClient::test_webhook;
     match Box::pin(member.call(message, call)).await?.failure {
         Some(cause) => Err(CliError::new(
             ExitKind::Failed,

@@ -168,7 +168,7 @@ async fn cancel_request(
         request_id: id.to_owned(),
         by: requester(reason),
     };
-    let call = |mut admin: Admin, request| async move { admin.cancel_request(request).await };
+    let call = Admin::cancel_request;
     let result = context.client.change(None, message, call).await;
     let reply = result.map_err(|mut error| {
         if error.kind == ExitKind::Refused {
@@ -188,9 +188,8 @@ async fn cancel_snapshot(
         id: id.to_owned(),
         by: requester(reason),
     };
-    let call =
-        |channel, request| async move { SnapshotsClient::new(channel).cancel(request).await };
-    context.client.change_on(None, message, call).await?;
+    let call = SnapshotsClient::cancel;
+    context.client.change(None, message, call).await?;
     let what = format!("snapshot {id}; a running copy is discarded when it ends");
     context.write(&cancelled(&what, &format!("snapshot {id} is cancelled")))
 }

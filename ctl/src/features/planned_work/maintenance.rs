@@ -28,9 +28,7 @@ pub async fn on(context: &Context, args: &MaintenanceOn) -> Result<(), CliError>
     };
     let reply = context
         .client
-        .change_on(None, message, |channel, request| async move {
-            PlannedClient::new(channel).begin_maintenance(request).await
-        })
+        .change(None, message, PlannedClient::begin_maintenance)
         .await?;
     let window = reply.maintenance.unwrap_or_default();
     let (member, until) = (&window.member, format_timestamp(window.until_unix_ms));
@@ -100,9 +98,7 @@ pub async fn off(context: &Context, args: &MaintenanceOff) -> Result<(), CliErro
     };
     let reply = context
         .client
-        .change_on(None, message, |channel, request| async move {
-            PlannedClient::new(channel).end_maintenance(request).await
-        })
+        .change(None, message, PlannedClient::end_maintenance)
         .await?;
     let window = reply.maintenance.unwrap_or_default();
     let verb = if args.change.dry_run {

@@ -4,8 +4,8 @@ use cluster_proto::v1::{self, request_kind::Kind as RequestKind};
 
 use super::args::{Failover, Reinit, ReloadArgs, Restart, Switchover};
 use super::schedule;
-use crate::client::absent;
 use crate::client::quorum::best_member;
+use crate::client::{Admin, absent};
 use crate::context::Context;
 use crate::exit::{CliError, ExitKind};
 use crate::options::{ChangeArgs, WaitOptions};
@@ -445,12 +445,7 @@ pub async fn pause(context: &Context, change: &ChangeArgs) -> Result<(), CliErro
         by: requester(change.reason.as_deref()),
         dry_run: change.dry_run,
     };
-    let response = context
-        .client
-        .change(None, message, |mut admin, request| async move {
-            admin.pause(request).await
-        })
-        .await?;
+    let response = context.client.change(None, message, Admin::pause).await?;
     context.write(&Report::single("text", &response.text))
 }
 
@@ -463,11 +458,6 @@ pub async fn resume(context: &Context, change: &ChangeArgs) -> Result<(), CliErr
         by: requester(change.reason.as_deref()),
         dry_run: change.dry_run,
     };
-    let response = context
-        .client
-        .change(None, message, |mut admin, request| async move {
-            admin.resume(request).await
-        })
-        .await?;
+    let response = context.client.change(None, message, Admin::resume).await?;
     context.write(&Report::single("text", &response.text))
 }

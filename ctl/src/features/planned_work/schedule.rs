@@ -76,9 +76,7 @@ async fn schedule(
     };
     let reply = context
         .client
-        .change_on(None, message, |channel, request| async move {
-            PlannedClient::new(channel).schedule(request).await
-        })
+        .change(None, message, PlannedClient::schedule)
         .await?;
     let scheduled = reply.schedule.unwrap_or_default();
     context.write(&scheduled_report(&scheduled, &reply.notes, dry_run))
@@ -133,9 +131,7 @@ pub(crate) async fn unschedule(
     };
     let reply = context
         .client
-        .change_on(None, message, |channel, request| async move {
-            PlannedClient::new(channel).unschedule(request).await
-        })
+        .change(None, message, PlannedClient::unschedule)
         .await?;
     let cancelled = reply.schedule.unwrap_or_default();
     context.write(&flushed_report(&cancelled, change.dry_run))

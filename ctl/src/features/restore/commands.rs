@@ -96,9 +96,7 @@ async fn begin(context: &Context, args: &Restore) -> Result<(), CliError> {
     let id = message.request_id.clone();
     context
         .client
-        .change_on(None, message, |channel, request| async move {
-            RestoresClient::new(channel).begin(request).await
-        })
+        .change(None, message, RestoresClient::begin)
         .await?;
     let is_over = |restore: &v1::Restore| {
         // Another operator can confirm it between two polls.
@@ -123,7 +121,7 @@ async fn plan(
         target: Some(target(&args.target)),
         backup: args.backup.clone().unwrap_or_default(),
     };
-    let call = async |channel: Channel, request| RestoresClient::new(channel).plan(request).await;
+    let call = RestoresClient::plan;
     let member = args.member.as_deref();
     call_first_capable_member(context, member, status, PLAN_TIMEOUT, message, call).await
 }
@@ -169,10 +167,7 @@ fn plan_report(plan: &v1::RestorePlan, human: String) -> Report {
 async fn get(context: &Context) -> Result<Option<v1::Restore>, CliError> {
     let reply = context
         .client
-        .read_on(|channel| async move {
-            let mut client = RestoresClient::new(channel);
-            client.get(v1::GetRestoreRequest {}).await
-        })
+        .read(v1::GetRestoreRequest {}, RestoresClient::get)
         .await?;
     Ok(reply.restore)
 }
@@ -219,17 +214,14 @@ async fn confirm_or_undo(
         by: requester(change.reason.as_deref()),
         dry_run: change.dry_run,
     };
-    let response = context
-        .client
-        .change_on(None, message, |channel, request| async move {
-            let mut client = RestoresClient::new(channel);
-            if should_keep {
-                client.confirm(request).await
-            } else {
-                client.undo(request).await
-            }
-        })
-        .await?;
+    let call = async |client: &mut RestoresClient<Channel>, request| {
+        if should_keep {
+            client.confirm(request).await
+        } else {
+            client.undo(request).await
+        }
+    };
+    let response = context.client.change(None, message, call).await?;
     if response.id.is_empty() && should_keep {
         let text = match change.dry_run {
             true => "Dry run: the scheduled jobs would be released",

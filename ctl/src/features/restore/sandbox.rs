@@ -9,7 +9,7 @@ use cluster_proto::v1::restores_client::RestoresClient;
 use serde_json::json;
 
 use super::args::Restore;
-use crate::client::{Channel, absent};
+use crate::client::absent;
 use crate::context::Context;
 use crate::exit::CliError;
 use crate::features::backups::dispatch::{call_first_capable_member, switch_wal, target};
@@ -35,8 +35,7 @@ pub async fn start(context: &Context, args: &Restore) -> Result<(), CliError> {
     };
     eprintln!("Creating the sandbox; this takes as long as a restore …");
     switch_wal(context, &status).await;
-    let call =
-        async |channel: Channel, request| RestoresClient::new(channel).start_sandbox(request).await;
+    let call = RestoresClient::start_sandbox;
     let member = args.member.as_deref();
     let sandbox =
         call_first_capable_member(context, member, &status, args.timeout, message, call).await?;
@@ -55,9 +54,7 @@ pub async fn list(context: &Context) -> Result<(), CliError> {
             );
             continue;
         }
-        let call = async |channel: Channel, request| {
-            RestoresClient::new(channel).list_sandboxes(request).await
-        };
+        let call = RestoresClient::list_sandboxes;
         let message = v1::ListSandboxesRequest {};
         let reply =
             call_first_capable_member(context, Some(&member.name), &status, TIMEOUT, message, call);
@@ -92,8 +89,7 @@ pub async fn stop(context: &Context, id: &str) -> Result<(), CliError> {
         id: id.to_owned(),
         by: requester(None),
     };
-    let call =
-        async |channel: Channel, request| RestoresClient::new(channel).stop_sandbox(request).await;
+    let call = RestoresClient::stop_sandbox;
     let status = context.status().await?;
     let stopped = call_first_capable_member(context, None, &status, TIMEOUT, message, call).await?;
     context.write(&Report::single(

@@ -42,9 +42,8 @@ async fn start(context: &Context, args: &Scrub) -> Result<u64, CliError> {
     let message = v1::StartScrubRequest {
         by: requester(args.reason.as_deref()),
     };
-    let call =
-        |channel, request| async move { ScrubsClient::new(channel).start_scrub(request).await };
-    Ok(context.client.change_on(None, message, call).await?.index)
+    let call = ScrubsClient::start_scrub;
+    Ok(context.client.change(None, message, call).await?.index)
 }
 
 async fn results(
@@ -53,9 +52,9 @@ async fn results(
     since_index: u64,
 ) -> Result<Vec<v1::MemberScrub>, CliError> {
     let request = v1::ListScrubsRequest { since_index };
-    let call = |channel| async move { ScrubsClient::new(channel).list_scrubs(request).await };
+    let call = ScrubsClient::list_scrubs;
     let poll = async || -> Result<_, CliError> {
-        let members = context.client.read_on(call).await?.members;
+        let members = context.client.read(request, call).await?.members;
         Ok(match members.iter().find(|member| member.is_pending) {
             Some(pending) => Progress::Waiting(format!("waiting for {}", pending.member)),
             None => Progress::Done(members),

@@ -25,11 +25,9 @@ pub async fn token(context: &Context, command: &TokenCommand) -> Result<(), CliE
             check_name(context, &args.name, check_token_name)?;
             let question = "Clients that use this token lose its role.";
             ask(context, &args.change, "token revoke", question)?;
-            let call = |channel, request| async move {
-                AccessClient::new(channel).revoke_token(request).await
-            };
+            let call = AccessClient::revoke_token;
             let message = removal(&args.name, &args.change);
-            context.client.change_on(None, message, call).await?;
+            context.client.change(None, message, call).await?;
             done(
                 context,
                 &args.change,
@@ -50,11 +48,9 @@ pub async fn access(context: &Context, command: &AccessCommand) -> Result<(), Cl
             check_name(context, &args.name, check_common_name)?;
             let question = "Clients that use these certificates lose their role.";
             ask(context, &args.change, "access unbind", question)?;
-            let call = |channel, request| async move {
-                AccessClient::new(channel).unbind_certificate(request).await
-            };
+            let call = AccessClient::unbind_certificate;
             let message = removal(&args.name, &args.change);
-            context.client.change_on(None, message, call).await?;
+            context.client.change(None, message, call).await?;
             let action = format!("remove the role of certificate {}", args.name);
             done(context, &args.change, &action)
         }
@@ -116,9 +112,8 @@ async fn create(context: &Context, args: &CreateToken) -> Result<(), CliError> {
         by: requester(args.change.reason.as_deref()),
         dry_run: args.change.dry_run,
     };
-    let call =
-        |channel, request| async move { AccessClient::new(channel).create_token(request).await };
-    let reply = context.client.change_on(None, message, call).await?;
+    let call = AccessClient::create_token;
+    let reply = context.client.change(None, message, call).await?;
     let (name, role, expires) = (&args.name, args.role, expiry(reply.expires_unix_ms));
     let description = format!("token {name} with the role {role} (expires: {expires})");
     if args.change.dry_run {
@@ -148,10 +143,8 @@ async fn bind(context: &Context, args: &Bind) -> Result<(), CliError> {
         by: requester(args.change.reason.as_deref()),
         dry_run: args.change.dry_run,
     };
-    let call = |channel, request| async move {
-        AccessClient::new(channel).bind_certificate(request).await
-    };
-    context.client.change_on(None, message, call).await?;
+    let call = AccessClient::bind_certificate;
+    context.client.change(None, message, call).await?;
     let action = format!("give certificate {} the role {}", args.name, args.role);
     done(context, &args.change, &action)
 }
@@ -161,11 +154,12 @@ fn expiry(unix_ms: Option<u64>) -> String {
 }
 
 async fn list(context: &Context, only_kind: Option<&str>) -> Result<(), CliError> {
-    let call = |channel| async move {
-        let request = v1::ListCredentialsRequest {};
-        AccessClient::new(channel).list_credentials(request).await
-    };
-    let mut all = context.client.read_on(call).await?.credentials;
+    let call = AccessClient::list_credentials;
+    let mut all = context
+        .client
+        .read(v1::ListCredentialsRequest {}, call)
+        .await?
+        .credentials;
     all.retain(|credential| only_kind.is_none_or(|kind| credential.kind == kind));
     let columns = [
         "Name", "Kind", "Role", "State", "Expires", "Serial", "Created", "By",
@@ -195,8 +189,8 @@ fn cells(credential: &v1::Credential) -> Vec<String> {
 
 async fn whoami(context: &Context) -> Result<(), CliError> {
     let request = v1::WhoAmIRequest {};
-    let call = |channel| async move { AccessClient::new(channel).who_am_i(request).await };
-    let reply = context.client.read_on(call).await?;
+    let call = AccessClient::who_am_i;
+    let reply = context.client.read(request, call).await?;
     if reply.role.is_none() && context.client.token().is_some() {
         let text = "the token is wrong, has expired or has been revoked";
         return Err(CliError::new(ExitKind::NotAllowed, text));

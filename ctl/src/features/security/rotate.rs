@@ -9,7 +9,6 @@ use serde_json::json;
 
 use super::args::secrets::{Rotate, SecretCommand};
 use super::secrets::{Member, UNENCRYPTED, read_secret, require_all};
-use crate::client::Channel;
 use crate::client::config::ClientConfig;
 use crate::context::Context;
 use crate::exit::{CliError, ExitKind, refused, usage};
@@ -222,9 +221,7 @@ impl Rotation {
             step: step.as_str().to_owned(),
             value: self.value.clone(),
         };
-        let call = async |channel: Channel, request| {
-            SecretsClient::new(channel).rotate_secret(request).await
-        };
+        let call = SecretsClient::rotate_secret;
         Box::pin(member.call(message, call)).await
     }
 
@@ -323,7 +320,7 @@ impl Rotation {
 
 /// Whether the member takes its client's token for the admin token.
 async fn accepts_token(member: &Member) -> Result<bool, CliError> {
-    let call = async |channel: Channel, request| AccessClient::new(channel).who_am_i(request).await;
+    let call = AccessClient::who_am_i;
     match Box::pin(member.call(v1::WhoAmIRequest {}, call)).await {
         Ok(reply) => Ok(reply.actor == "admin-token"),
         Err(error) if error.kind == ExitKind::NotAllowed => Ok(false),

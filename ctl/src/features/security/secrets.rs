@@ -5,9 +5,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use cluster_proto::v1;
-use tonic::{Request, Response, Status};
+use tonic::Request;
 
-use crate::client::{Channel, Client, is_broken_connection};
+use crate::client::rpc::{Reply, Service, invoke};
+use crate::client::{Client, is_broken_connection};
 use crate::exit::{CliError, ExitKind, refused, usage};
 
 /// Longer than a member waits for a login or for a webhook's receiver.
@@ -38,10 +39,10 @@ impl Member {
     }
 
     /// Calls this member. The error names it.
-    pub(crate) async fn call<M, T>(
+    pub(crate) async fn call<S: Service, M, T>(
         &self,
         message: M,
-        call: impl AsyncFnOnce(Channel, Request<M>) -> Result<Response<T>, Status>,
+        call: impl AsyncFn(&mut S, Request<M>) -> Reply<T>,
     ) -> Result<T, CliError> {
         let named = |error: CliError| {
             CliError::new(error.kind, format!("{}: {}", self.name, error.message))
@@ -50,8 +51,7 @@ impl Member {
         let channel = Box::pin(self.client.channel(&self.peer))
             .await
             .map_err(named)?;
-        let error = match tokio::time::timeout(CALL_TIMEOUT, Box::pin(call(channel, request))).await
-        {
+        let error = match tokio::time::timeout(CALL_TIMEOUT, invoke(call, channel, request)).await {
             Ok(Ok(reply)) => return Ok(reply.into_inner()),
             Ok(Err(status)) if !is_broken_connection(&status) => CliError::from_status(&status),
             Ok(Err(_)) | Err(_) => CliError::new(ExitKind::Unreachable, "it does not respond"),

@@ -65,15 +65,8 @@ pub async fn run(context: &Context, command: &TlsCommand) -> Result<(), CliError
         dry_run: change.dry_run,
         allow_plain_text: !is_enabling,
     };
-    let call = |channel, request| async move {
-        CertificatesClient::new(channel).set_tls_mode(request).await
-    };
-    let reply = Box::pin(
-        context
-            .client
-            .change_on(Some(CHANGE_TIMEOUT), message, call),
-    )
-    .await?;
+    let call = CertificatesClient::set_tls_mode;
+    let reply = Box::pin(context.client.change(Some(CHANGE_TIMEOUT), message, call)).await?;
     let stays_required =
         is_enabling && reply.status.as_ref().is_some_and(|it| it.mode == "require");
     let text = if stays_required { REQUIRE } else { consequence };
@@ -93,12 +86,8 @@ fn ask(context: &Context, change: &ChangeArgs, what: &str, text: &str) -> Result
 }
 
 async fn status(context: &Context) -> Result<v1::TlsStatus, CliError> {
-    let call = |channel| async move {
-        CertificatesClient::new(channel)
-            .get_tls_status(v1::GetTlsStatusRequest {})
-            .await
-    };
-    Box::pin(context.client.read_on(call)).await
+    let call = CertificatesClient::get_tls_status;
+    Box::pin(context.client.read(v1::GetTlsStatusRequest {}, call)).await
 }
 
 async fn bundle(context: &Context) -> Result<(), CliError> {
@@ -136,17 +125,8 @@ async fn rotate(context: &Context, args: &TlsRotate) -> Result<(), CliError> {
         by: requester(args.change.reason.as_deref()),
         dry_run: args.change.dry_run,
     };
-    let call = |channel, request| async move {
-        CertificatesClient::new(channel)
-            .rotate_authority(request)
-            .await
-    };
-    let reply = Box::pin(
-        context
-            .client
-            .change_on(Some(CHANGE_TIMEOUT), message, call),
-    )
-    .await?;
+    let call = CertificatesClient::rotate_authority;
+    let reply = Box::pin(context.client.change(Some(CHANGE_TIMEOUT), message, call)).await?;
     conclude(context, reply, &down, args.change.dry_run, &consequence)
 }
 
@@ -215,12 +195,8 @@ async fn issue(context: &Context, args: &TlsIssue) -> Result<(), CliError> {
         by: requester(args.change.reason.as_deref()),
         dry_run,
     };
-    let call = |channel, request| async move {
-        CertificatesClient::new(channel)
-            .issue_certificate(request)
-            .await
-    };
-    let reply = Box::pin(context.client.change_on(None, message, call)).await?;
+    let call = CertificatesClient::issue_certificate;
+    let reply = Box::pin(context.client.change(None, message, call)).await?;
     if !dry_run {
         let texts = [&key.serialize_pem(), &reply.certificate, &reply.bundle];
         for (path, text) in paths.iter().zip(texts) {

@@ -93,9 +93,8 @@ pub(super) async fn unpair(context: &Context, change: &ChangeArgs) -> Result<(),
         by: requester(change.reason.as_deref()),
         dry_run: change.dry_run,
     };
-    let call =
-        |channel, request| async move { SitesClient::new(channel).unpair_site(request).await };
-    let reply = context.client.change_on(None, message, call).await?;
+    let call = SitesClient::unpair_site;
+    let reply = context.client.change(None, message, call).await?;
     let text = if change.dry_run {
         format!("{consequence} Nothing was changed.")
     } else {
@@ -126,11 +125,10 @@ async fn describe(
     label: &str,
     overrides: [&Vec<String>; 3],
 ) -> Result<v1::SiteDescription, CliError> {
-    let call =
-        |channel, request| async move { SitesClient::new(channel).describe_site(request).await };
+    let call = SitesClient::describe_site;
     let site = context
         .client
-        .change_on(None, v1::DescribeSiteRequest {}, call);
+        .change(None, v1::DescribeSiteRequest {}, call);
     let mut site = site.await.map_err(|error| of_site(label, error))?;
     let lists = [&mut site.peers, &mut site.postgres, &mut site.networks];
     let names = ["peers", "postgres", "networks"];
@@ -147,8 +145,8 @@ async fn send(
     context: &Context,
     message: v1::PairSiteRequest,
 ) -> Result<v1::SitePairingReply, CliError> {
-    let call = |channel, request| async move { SitesClient::new(channel).pair_site(request).await };
-    context.client.change_on(None, message, call).await
+    let call = SitesClient::pair_site;
+    context.client.change(None, message, call).await
 }
 
 /// What a site lacks until it has a report under the pairing that was applied at `index`.

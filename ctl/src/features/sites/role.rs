@@ -126,19 +126,16 @@ async fn send(
     call: &Call,
     message: &v1::SiteRoleRequest,
 ) -> Result<v1::SiteRoleReply, CliError> {
-    let invoke = |channel, request| Box::pin(invoke(call, channel, request));
-    context
-        .client
-        .change_on(None, message.clone(), invoke)
-        .await
+    let invoke =
+        async |client: &mut SiteRolesClient<Channel>, request| invoke(call, client, request).await;
+    context.client.change(None, message.clone(), invoke).await
 }
 
 async fn invoke(
     call: &Call,
-    channel: Channel,
+    client: &mut SiteRolesClient<Channel>,
     request: Request<v1::SiteRoleRequest>,
 ) -> Result<Response<v1::SiteRoleReply>, Status> {
-    let mut client = SiteRolesClient::new(channel);
     match call {
         Call::Switchover => client.switch_site(request).await,
         Call::Demote { to, force } => {
@@ -165,13 +162,9 @@ pub(super) async fn follow_demotion(
 ) -> Result<v1::DemotionProgress, CliError> {
     let is_in_doubt = Cell::new(false);
     let poll = async || {
-        let read = context.client.read_on(|channel| async move {
-            let request_id = id.to_owned();
-            let mut client = SiteRolesClient::new(channel);
-            client
-                .get_demotion(v1::GetDemotionRequest { request_id })
-                .await
-        });
+        let request_id = id.to_owned();
+        let message = v1::GetDemotionRequest { request_id };
+        let read = context.client.read(message, SiteRolesClient::get_demotion);
         let progress = read.await?;
         Ok(match progress.outcome() {
             DemotionOutcome::Done | DemotionOutcome::Aborted | DemotionOutcome::Superseded => {
@@ -231,10 +224,9 @@ pub(super) async fn wait_for_primary(context: &Context, timeout: Duration) -> Re
 /// Waits until every member reports that it has no copy of diverged data.
 async fn wait_until_discarded(context: &Context, deadline: Deadline) -> Result<(), CliError> {
     let poll = async || {
-        let read = context.client.read_on(|channel| async move {
-            let mut client = SiteRolesClient::new(channel);
-            client.list_diverged(v1::ListDivergedRequest {}).await
-        });
+        let read = context
+            .client
+            .read(v1::ListDivergedRequest {}, SiteRolesClient::list_diverged);
         let listing = read.await?;
         let kept = listing.directories.iter();
         let kept = kept.map(|kept| format!("{} still has {}", kept.member, kept.path));

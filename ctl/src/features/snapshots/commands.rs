@@ -36,10 +36,7 @@ pub async fn run(context: &Context, command: &SnapshotCommand) -> Result<(), Cli
         SnapshotCommand::List => {
             let reply = context
                 .client
-                .read_on(|channel| async move {
-                    let mut client = SnapshotsClient::new(channel);
-                    client.list(v1::ListSnapshotsRequest {}).await
-                })
+                .read(v1::ListSnapshotsRequest {}, SnapshotsClient::list)
                 .await?;
             context.write(&list(&reply, context.paint))
         }
@@ -80,9 +77,7 @@ async fn create(context: &Context, args: &CreateSnapshot) -> Result<(), CliError
     };
     let snapshot = context
         .client
-        .change_on(None, message, |channel, request| async move {
-            SnapshotsClient::new(channel).create(request).await
-        })
+        .change(None, message, SnapshotsClient::create)
         .await?;
     // The snapshot has begun, so a failure to read the status is not an error.
     let cluster = context.status().await.unwrap_or_default();
@@ -102,11 +97,7 @@ async fn get(context: &Context, uuid: &str) -> Result<v1::Snapshot, CliError> {
     let message = v1::GetSnapshotRequest {
         id: uuid.to_owned(),
     };
-    let message = &message;
-    context
-        .client
-        .read_on(|channel| async move { SnapshotsClient::new(channel).get(message.clone()).await })
-        .await
+    context.client.read(message, SnapshotsClient::get).await
 }
 
 /// Renders `snapshot status`.

@@ -3,6 +3,7 @@
 
 use cluster_proto::v1;
 
+use crate::client::Admin;
 use crate::context::Context;
 use crate::exit::CliError;
 use crate::output::{Paint, Report};
@@ -12,13 +13,10 @@ use crate::output::{Paint, Report};
 /// # Errors
 /// No member responds, or `member` does not exist.
 pub async fn report(context: &Context, member: &str) -> Result<Report, CliError> {
-    let response = context
-        .client
-        .read(|mut admin| async move {
-            let member = member.to_owned();
-            admin.explain(v1::ExplainRequest { member }).await
-        })
-        .await?;
+    let message = v1::ExplainRequest {
+        member: member.to_owned(),
+    };
+    let response = context.client.read(message, Admin::explain).await?;
     let heading = match member {
         "" => "If the primary died now:".to_owned(),
         member => format!("{member}:"),

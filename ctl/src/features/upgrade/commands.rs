@@ -42,12 +42,12 @@ pub async fn run(context: &Context, args: &Upgrade) -> Result<(), CliError> {
 }
 
 async fn get(context: &Context) -> Result<Option<v1::Upgrade>, CliError> {
-    let call = |channel| async move {
-        UpgradesClient::new(channel)
-            .get_upgrade(v1::GetUpgradeRequest {})
-            .await
-    };
-    Ok(context.client.read_on(call).await?.upgrade)
+    let call = UpgradesClient::get_upgrade;
+    Ok(context
+        .client
+        .read(v1::GetUpgradeRequest {}, call)
+        .await?
+        .upgrade)
 }
 
 /// Prints each stage on stderr until `is_over` accepts one.
@@ -121,9 +121,8 @@ async fn check(context: &Context, args: &Upgrade) -> Result<v1::Upgrade, CliErro
         copy: args.copy,
         by: requester(args.change.reason.as_deref()),
     };
-    let call =
-        |channel, request| async move { UpgradesClient::new(channel).check_upgrade(request).await };
-    let id = context.client.change_on(None, message, call).await?.id;
+    let call = UpgradesClient::check_upgrade;
+    let id = context.client.change(None, message, call).await?.id;
     let upgrade = wait(context, &id, args.timeout, |it| it.stage != "checking").await?;
     if upgrade.stage != "checked" {
         let text = format!(
@@ -145,13 +144,8 @@ async fn ask_and_start(context: &Context, checked: &v1::Upgrade) -> Result<(), C
     let message = v1::StartUpgradeRequest {
         id: checked.id.clone(),
     };
-    let call =
-        |channel, request| async move { UpgradesClient::new(channel).start_upgrade(request).await };
-    context
-        .client
-        .change_on(None, message, call)
-        .await
-        .map(drop)
+    let call = UpgradesClient::start_upgrade;
+    context.client.change(None, message, call).await.map(drop)
 }
 
 async fn send_undo(
@@ -166,13 +160,8 @@ async fn send_undo(
         by: requester(change.reason.as_deref()),
         dry_run,
     };
-    let call =
-        |channel, request| async move { UpgradesClient::new(channel).undo_upgrade(request).await };
-    context
-        .client
-        .change_on(None, message, call)
-        .await
-        .map(drop)
+    let call = UpgradesClient::undo_upgrade;
+    context.client.change(None, message, call).await.map(drop)
 }
 
 async fn latest(context: &Context, change: &ChangeArgs) -> Result<v1::Upgrade, CliError> {
@@ -253,10 +242,8 @@ async fn redo(context: &Context, change: &ChangeArgs) -> Result<(), CliError> {
             by: requester(change.reason.as_deref()),
             dry_run,
         };
-        let call = |channel, request| async move {
-            UpgradesClient::new(channel).redo_upgrade(request).await
-        };
-        context.client.change_on(None, message, call).await
+        let call = UpgradesClient::redo_upgrade;
+        context.client.change(None, message, call).await
     };
     send(true).await?;
     let mut effect = format!(
@@ -308,10 +295,8 @@ async fn keep(context: &Context, change: &ChangeArgs, timeout: Duration) -> Resu
     let send = async |dry_run| {
         let (id, by) = (upgrade.id.clone(), requester(change.reason.as_deref()));
         let message = v1::ConfirmUpgradeRequest { id, by, dry_run };
-        let call = |channel, request| async move {
-            UpgradesClient::new(channel).confirm_upgrade(request).await
-        };
-        context.client.change_on(None, message, call).await
+        let call = UpgradesClient::confirm_upgrade;
+        context.client.change(None, message, call).await
     };
     send(true).await?;
     let effect = format!(

@@ -283,10 +283,8 @@ pub(super) async fn require_tls(host: &Host, client: &Client) -> Result<(), CliE
             dry_run: false,
             allow_plain_text: false,
         };
-        let call = |channel, request| async move {
-            CertificatesClient::new(channel).set_tls_mode(request).await
-        };
-        let cause = match Box::pin(client.change_on(None, message, call)).await {
+        let call = CertificatesClient::set_tls_mode;
+        let cause = match Box::pin(client.change(None, message, call)).await {
             Ok(reply) if reply.pending.is_empty() => {
                 if reply.status.is_some_and(|it| !it.verifies_replication) {
                     eprintln!(

@@ -8,8 +8,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
 use super::member;
-use crate::client::Client;
 use crate::client::follow::resend;
+use crate::client::{Admin, Client};
 use crate::exit::{CliError, ExitKind};
 use crate::host::{GRPC_PORT, Peer};
 use crate::request::requester;
@@ -73,9 +73,8 @@ pub async fn fetch(
     client: &Client,
     message: v1::EnrollRequest,
 ) -> Result<v1::EnrollReply, CliError> {
-    let call =
-        |channel, request| async move { EnrollmentClient::new(channel).enroll(request).await };
-    with_new_token(async || client.change_on(None, message.clone(), call).await).await
+    let call = EnrollmentClient::enroll;
+    with_new_token(async || client.change(None, message.clone(), call).await).await
 }
 
 /// Like [`fetch`], and verifies that the cluster reaches this very host at its address.
@@ -164,10 +163,6 @@ async fn add_once(client: &Client, own: &Peer) -> Result<(), CliError> {
         by: requester(Some("clusterctl join")),
         dry_run: false,
     };
-    client
-        .change(None, message, |mut admin, request| async move {
-            admin.add_member(request).await
-        })
-        .await?;
+    client.change(None, message, Admin::add_member).await?;
     Ok(())
 }

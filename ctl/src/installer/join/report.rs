@@ -7,7 +7,7 @@ use cluster_proto::v1::enrollment_client::EnrollmentClient;
 use serde_json::json;
 
 use super::member::lacks_sync_standby;
-use crate::client::Client;
+use crate::client::{Admin, Client};
 use crate::exit::CliError;
 use crate::host::pgbouncer::check_version;
 use crate::host::{Existing, config_path};
@@ -77,8 +77,7 @@ pub(super) async fn joined(
 
 /// The servers that `clusterctl dsn` names, if the endpoint has an address for the primary.
 async fn primary_addresses(client: &Client) -> Option<Vec<Address>> {
-    let reply =
-        client.read(|mut admin| async move { admin.get_dsn(v1::DsnRequest::default()).await });
+    let reply = client.read(v1::DsnRequest::default(), Admin::get_dsn);
     let dsn = reply.await.ok().filter(|dsn| dsn.address.is_some())?;
     dsn.servers.iter().map(|it| it.parse().ok()).collect()
 }
@@ -90,9 +89,8 @@ async fn application_login(client: &Client) -> Option<(String, String)> {
         dry_run: true,
         ..v1::EnrollRequest::default()
     };
-    let call =
-        |channel, request| async move { EnrollmentClient::new(channel).enroll(request).await };
-    let database = client.change_on(None, message, call).await.ok()?.database?;
+    let call = EnrollmentClient::enroll;
+    let database = client.change(None, message, call).await.ok()?.database?;
     Some((database.app_database, database.app?.name))
 }
 

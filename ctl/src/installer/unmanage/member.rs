@@ -13,8 +13,8 @@ use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 use nix::unistd::Pid;
 
 use super::plan::{Plan, SAVED, Standing, has_units};
-use crate::client::Client;
 use crate::client::follow::{Deadline, Progress, follow};
+use crate::client::{Admin, Client};
 use crate::exit::{CliError, ExitKind};
 use crate::host::config::Effective;
 use crate::host::{config_path, files, refused, systemd};
@@ -116,8 +116,7 @@ fn has_cluster_data(state_dir: &Path) -> Result<bool, CliError> {
 async fn request(client: &Client, dry_run: bool) -> Result<(), CliError> {
     let by = requester(Some(REASON));
     let message = v1::DissolveRequest { by, dry_run };
-    let call =
-        |mut admin: crate::client::Admin, request| async move { admin.dissolve(request).await };
+    let call = Admin::dissolve;
     client.change(None, message, call).await.map(drop)
 }
 

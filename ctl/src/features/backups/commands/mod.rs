@@ -16,6 +16,7 @@ use tokio::time::Instant;
 
 use super::args::{BackupCommand, CreateBackup};
 use super::dispatch;
+use crate::client::Admin;
 use crate::context::Context;
 use crate::exit::{CliError, ExitKind};
 use crate::output::{Align, Report};
@@ -179,7 +180,7 @@ pub(crate) async fn cancel(
     let message = v1::CancelBackupRequest {
         by: requester(reason),
     };
-    let call = async |channel, request| RepositoryClient::new(channel).cancel_backup(request).await;
+    let call = RepositoryClient::cancel_backup;
     dispatch::call_first_capable_member(context, member, status, CANCEL_TIMEOUT, message, call)
         .await
         .map(drop)
@@ -224,7 +225,7 @@ fn choose_member<'a>(
 async fn list(context: &Context) -> Result<(), CliError> {
     let response = context
         .client
-        .read(|mut admin| async move { admin.list_backups(v1::ListBackupsRequest {}).await })
+        .read(v1::ListBackupsRequest {}, Admin::list_backups)
         .await?;
     if let Some(error) = &response.not_read {
         eprintln!("Could not read the repository from this member: {error}");

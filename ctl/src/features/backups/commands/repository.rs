@@ -6,9 +6,10 @@ use std::time::Duration;
 use cluster_core::base::units::show_duration;
 use cluster_core::features::backups::state::run::Verdict;
 use cluster_proto::v1::{self, repository_client::RepositoryClient};
-use tonic::{Request, Response, Status};
+use tonic::Request;
 
-use crate::client::{Channel, is_broken_connection};
+use crate::client::is_broken_connection;
+use crate::client::rpc::{Reply, Service, invoke};
 use crate::context::Context;
 use crate::exit::{CliError, ExitKind};
 use crate::features::backups::args::{PruneBackups, VerifyBackup};
@@ -27,9 +28,7 @@ pub(super) async fn verify(context: &Context, args: &VerifyBackup) -> Result<(),
         backup: args.backup.clone(),
         level: args.level.map(|level| level.as_str().to_owned()),
     };
-    let call = async |channel: Channel, request| {
-        RepositoryClient::new(channel).verify_backup(request).await
-    };
+    let call = RepositoryClient::verify_backup;
     let plan =
         call_first_capable_member(context, member, &status, PLAN_TIMEOUT, message(true), call);
     let plan = plan.await?;
@@ -61,9 +60,7 @@ pub(super) async fn prune(context: &Context, args: &PruneBackups) -> Result<(), 
         keep_window_ms: args.keep_window.map(milliseconds),
         keep_at_least: args.keep_at_least,
     };
-    let call = async |channel: Channel, request| {
-        RepositoryClient::new(channel).prune_backups(request).await
-    };
+    let call = RepositoryClient::prune_backups;
     let dry_run = message.clone();
     let plan =
         call_first_capable_member(context, member, &status, PLAN_TIMEOUT, dry_run, call).await?;
@@ -92,17 +89,17 @@ pub(super) async fn prune(context: &Context, args: &PruneBackups) -> Result<(), 
 }
 
 /// Sends the request once. The member continues the job if the connection is lost.
-async fn run_on<M, T>(
+async fn run_on<S: Service, M, T>(
     context: &Context,
     status: &v1::Status,
     member: &str,
     timeout: Duration,
     message: M,
-    call: impl AsyncFn(Channel, Request<M>) -> Result<Response<T>, Status>,
+    call: impl AsyncFn(&mut S, Request<M>) -> Reply<T>,
 ) -> Result<T, CliError> {
     let address = &super::choose_member(status, Some(member))?.addresses().peer;
     let channel = context.client.channel(address).await?;
-    let response = call(channel, context.client.authorised(message)?);
+    let response = invoke(call, channel, context.client.authorised(message)?);
     match tokio::time::timeout(timeout, response).await {
         Ok(Ok(reply)) => Ok(reply.into_inner()),
         Ok(Err(error)) if !is_broken_connection(&error) => Err(CliError::from_status(&error)),

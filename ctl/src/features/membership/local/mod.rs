@@ -7,7 +7,7 @@ use std::time::Duration;
 use cluster_proto::v1;
 
 use super::args::{Leave, Local, LocalCommand};
-use crate::client::absent;
+use crate::client::{Admin, absent};
 use crate::context::Context;
 use crate::exit::{CliError, ExitKind};
 use crate::features::status::probe;
@@ -84,9 +84,7 @@ async fn send(context: &Context, command: &LocalCommand) -> Result<(), CliError>
             };
             let response = context
                 .client
-                .change(None, message, |mut admin, request| async move {
-                    admin.set_log_level(request).await
-                })
+                .change(None, message, Admin::set_log_level)
                 .await?;
             context.write(&Report::single("text", &response.text))
         }
@@ -103,7 +101,7 @@ async fn leave(context: &Context, args: &Leave) -> Result<(), CliError> {
         .change(
             Some(args.timeout + STOP_MARGIN),
             message,
-            |mut admin, request| async move { admin.local_leave(request).await },
+            Admin::local_leave,
         )
         .await?;
     context.write(&Report::single("text", &response.text))
@@ -112,9 +110,7 @@ async fn leave(context: &Context, args: &Leave) -> Result<(), CliError> {
 async fn may_restart(context: &Context) -> Result<(), CliError> {
     let response = context
         .client
-        .read(
-            |mut admin| async move { admin.local_may_restart(v1::LocalMayRestartRequest {}).await },
-        )
+        .read(v1::LocalMayRestartRequest {}, Admin::local_may_restart)
         .await?;
     if !response.may {
         let text = match absent::known(&context.client).await.as_slice() {

@@ -74,11 +74,8 @@ async fn fetch(context: &Context, args: &AuditList) -> Result<Vec<AuditEntry>, C
     };
     let (mut entries, mut missing) = (Vec::new(), 0);
     let waiting = loop {
-        let call = |channel| {
-            let request = request.clone();
-            async move { AuditClient::new(channel).list_audit(request).await }
-        };
-        let page = context.client.read_on(call).await?;
+        let call = AuditClient::list_audit;
+        let page = context.client.read(request.clone(), call).await?;
         for line in &page.entries {
             let entry = serde_json::from_str::<AuditEntry>(line);
             entries.push(entry.map_err(CliError::unexpected)?);

@@ -13,6 +13,7 @@ use cluster_proto::v1;
 
 use super::args::{SetSettings, SettingsCommand};
 use super::document::{document, overrides};
+use crate::client::Admin;
 use crate::context::Context;
 use crate::exit::{CliError, ExitKind};
 use crate::output::{Paint, Report};
@@ -51,7 +52,7 @@ pub async fn run(context: &Context, command: &SettingsCommand) -> Result<(), Cli
 pub async fn settings(context: &Context) -> Result<v1::SettingsReply, CliError> {
     context
         .client
-        .read(|mut admin| async move { admin.get_settings(v1::GetSettingsRequest {}).await })
+        .read(v1::GetSettingsRequest {}, Admin::get_settings)
         .await
 }
 
@@ -232,9 +233,7 @@ pub(crate) async fn send(
 ) -> Result<v1::ChangeSettingsReply, CliError> {
     context
         .client
-        .change(None, message, |mut admin, request| async move {
-            admin.change_settings(request).await
-        })
+        .change(None, message, Admin::change_settings)
         .await
 }
 

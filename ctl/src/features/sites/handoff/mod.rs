@@ -108,11 +108,9 @@ fn report_request(members: &[String], limit: Duration) -> v1::HandoffReportReque
 
 async fn report_timestamp(context: &Context, args: &ReportTimestamp) -> Result<(), CliError> {
     let message = report_request(&args.members, args.timeout);
-    let call = |channel, request| async move {
-        HandoffsClient::new(channel).report_timestamp(request).await
-    };
+    let call = HandoffsClient::report_timestamp;
     let limit = Some(args.timeout.saturating_add(REPLY_TIMEOUT));
-    let report = context.client.change_on(limit, message, call).await;
+    let report = context.client.change(limit, message, call).await;
     let report = report.map_err(unchanged)?;
     warn_of_live_source(report.is_source_primary);
     context.write(&render::report(&report, context.paint))?;
@@ -162,8 +160,7 @@ async fn reset_state(context: &Context, args: &ResetState) -> Result<(), CliErro
         change: Some(change),
         token: token.clone(),
     };
-    let call =
-        |channel, request| async move { HandoffsClient::new(channel).reset_state(request).await };
+    let call = HandoffsClient::reset_state;
     // The member reads the archive if the participants lack the reported position.
     let limit = Some(ARCHIVE_TIMEOUT + REPLY_TIMEOUT);
     let preview = session.send(limit, message(session.change(true)), call);
@@ -196,11 +193,7 @@ async fn database(context: &Context, args: &HandoffDatabase) -> Result<(), CliEr
         report: Some(report_request(&args.members, ARCHIVE_TIMEOUT)),
         oldest_acceptable: args.oldest_acceptable.clone(),
     };
-    let call = |channel, request| async move {
-        HandoffsClient::new(channel)
-            .hand_off_database(request)
-            .await
-    };
+    let call = HandoffsClient::hand_off_database;
     let is_previewed = args.step.change.dry_run || !context.global.yes;
     if is_previewed {
         let preview = session.send(limit, message(session.change(true)), call);
@@ -304,9 +297,7 @@ async fn run_steps(
 
 pub(crate) async fn cancel(context: &Context, args: &StepArgs) -> Result<(), CliError> {
     let session = Session::new(&context.client, args);
-    let call = |channel, request| async move {
-        HandoffsClient::new(channel).cancel_handoff(request).await
-    };
+    let call = HandoffsClient::cancel_handoff;
     let before = session.send(None, session.change(true), call).await;
     let before = before.map_err(unchanged)?;
     let steps = [HandoffStep::Deprovisioning, HandoffStep::Promotion];

@@ -5,8 +5,9 @@ use std::time::Duration;
 use cluster_core::features::sites::state::HandoffStep;
 use cluster_proto::v1::{self, handoffs_client::HandoffsClient};
 
+use crate::client::Client;
 use crate::client::follow::{Deadline, Progress, follow, resend};
-use crate::client::{Channel, Client};
+use crate::client::rpc::{Reply, Service};
 use crate::exit::{CliError, ExitKind};
 use crate::features::sites::args::handoff::StepArgs;
 use crate::request::requester;
@@ -17,8 +18,8 @@ const RETRY_FOR: Duration = Duration::from_secs(15);
 /// The handoff as the most current member sees it.
 pub(super) async fn status(client: &Client) -> Result<v1::HandoffStatus, CliError> {
     let request = v1::GetHandoffRequest {};
-    let call = |channel| async move { HandoffsClient::new(channel).get_handoff(request).await };
-    client.read_on(call).await
+    let call = HandoffsClient::get_handoff;
+    client.read(request, call).await
 }
 
 fn find(status: &v1::HandoffStatus, step: HandoffStep) -> Option<&v1::HandoffStepStatus> {
@@ -81,18 +82,13 @@ impl<'a> Session<'a> {
 
     /// Sends a change, and sends it again if its outcome is unknown or no member could propose it.
     /// A change that is already recorded has no second effect.
-    pub(super) async fn send<M, T, F, Answer>(
+    pub(super) async fn send<S: Service, M: Clone, T>(
         &self,
         limit: Option<Duration>,
         message: M,
-        call: F,
-    ) -> Result<T, CliError>
-    where
-        M: Clone,
-        F: Fn(Channel, tonic::Request<M>) -> Answer,
-        Answer: Future<Output = Result<tonic::Response<T>, tonic::Status>>,
-    {
-        let attempt = async || self.client.change_on(limit, message.clone(), &call).await;
+        call: impl AsyncFn(&mut S, tonic::Request<M>) -> Reply<T>,
+    ) -> Result<T, CliError> {
+        let attempt = async || self.client.change(limit, message.clone(), &call).await;
         let period = RETRY_FOR.min(self.timeout);
         resend(period, period, attempt).await.map_err(|mut error| {
             if error.kind == ExitKind::TimedOut {
@@ -111,11 +107,7 @@ impl<'a> Session<'a> {
             change: Some(self.change(dry_run)),
             step: step.to_string(),
         };
-        let call = |channel, request| async move {
-            HandoffsClient::new(channel)
-                .begin_handoff_step(request)
-                .await
-        };
+        let call = HandoffsClient::begin_handoff_step;
         self.send(None, message, call).await
     }
 

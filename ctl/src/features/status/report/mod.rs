@@ -15,6 +15,7 @@ use cluster_proto::json::non_empty;
 use cluster_proto::v1;
 
 use super::jobs;
+use crate::client::Admin;
 use crate::context::Context;
 use crate::exit::{CliError, ExitKind};
 use crate::local_daemon;
@@ -45,11 +46,7 @@ pub async fn report(context: &Context, verbose: bool) -> Result<Report, CliError
     }
     let status = crate::client::whole(status)?;
     let history = client
-        .read(|mut admin| async move {
-            admin
-                .get_history(v1::GetHistoryRequest { limit: 100 })
-                .await
-        })
+        .read(v1::GetHistoryRequest { limit: 100 }, Admin::get_history)
         .await
         // The time of the last promotion is optional, so ignore a failure to fetch it.
         .unwrap_or_default();

@@ -8,10 +8,10 @@ use cluster_core::RunKind;
 use cluster_core::features::backups::state::repository::{BackupSetup, Destination};
 use cluster_core::features::settings::literal;
 use cluster_host::clock::now_unix_ms;
-use cluster_proto::v1::{self, admin_client::AdminClient};
+use cluster_proto::v1;
 use tokio::time::Instant;
 
-use crate::client::Channel;
+use crate::client::Admin;
 use crate::context::Context;
 use crate::exit::{CliError, ExitKind};
 use crate::features::backups::args::{CreateBackup, EnableBackups, Rollout};
@@ -371,8 +371,7 @@ async fn first_backup(context: &Context, rollout: &Rollout) -> Result<String, Cl
 
 /// Asks a database member, because a witness has no repository.
 async fn listed(context: &Context, status: &v1::Status) -> Result<v1::ListBackupsReply, CliError> {
-    let call =
-        async |channel: Channel, request| AdminClient::new(channel).list_backups(request).await;
+    let call = Admin::list_backups;
     call_first_capable_member(
         context,
         None,

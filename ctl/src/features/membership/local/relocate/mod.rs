@@ -15,10 +15,10 @@ use cluster_proto::v1;
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 use toml::Value;
 
-use crate::client::Client;
 use crate::client::config::Published;
 use crate::client::follow::{Deadline, Progress, follow};
 use crate::client::quorum::best_member;
+use crate::client::{Admin, Client};
 use crate::exit::{CliError, ExitKind};
 use crate::features::membership::args::Move;
 use crate::host::{config, process, refused, usage};
@@ -163,8 +163,7 @@ fn warn(text: &str) {
 /// The settings as this host's daemon knows them.
 async fn settings(config: &DaemonConfig) -> Vec<v1::SettingsRow> {
     let client = Client::on_socket(&config.socket(), None);
-    let read =
-        client.read(|mut admin| async move { admin.get_settings(v1::GetSettingsRequest {}).await });
+    let read = client.read(v1::GetSettingsRequest {}, Admin::get_settings);
     match Box::pin(read).await {
         Ok(reply) => reply.rows,
         Err(_) => {
