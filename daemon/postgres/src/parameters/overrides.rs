@@ -7,10 +7,11 @@ use cluster_core::features::settings::secrets::mask_value;
 
 use crate::datadir::state::AUTO_CONF;
 use crate::session::Text;
-use crate::{ConfigInputs, Error, Postgres, limits};
+use crate::{ConfigInputs, ENDPOINT_GROUP, Error, Postgres, limits};
 
 /// The values that take precedence over our file ($1), and their sources: another file, a file that
-/// has lost the line but was not reloaded, or a role other than the members' ($2) or a database.
+/// has lost the line but was not reloaded, or a role other than the members' ($2) and the poolers'
+/// ($3), or a database.
 /// `pg_settings` alone would not do: it hides custom parameters and those that our session sets.
 /// An empty name stands for an error with which PostgreSQL ignores all files.
 const SOURCES: &str = "\
@@ -26,6 +27,7 @@ UNION ALL SELECT lower(split_part(item, '=', 1)), substr(item, strpos(item, '=')
   FROM pg_db_role_setting CROSS JOIN LATERAL unnest(setconfig) item \
     LEFT JOIN pg_authid r ON r.oid = setrole LEFT JOIN pg_database d ON d.oid = setdatabase \
   WHERE coalesce(rolname::text, '') <> ALL ($2::text[]) \
+    AND NOT starts_with(coalesce(rolname::text, ''), $3) \
 UNION ALL SELECT '', '', concat(sourcefile, ' line ', sourceline) FROM files \
   WHERE error IS NOT NULL AND NOT EXISTS (SELECT FROM files WHERE applied) \
 ORDER BY 3";
@@ -59,7 +61,7 @@ impl Postgres {
         let roles = vec![options.replication.name.as_str(), &options.rewind.name];
         let rows = self
             .sessions()
-            .query(limits::STATEMENT, SOURCES, &[&own, &roles])
+            .query(limits::STATEMENT, SOURCES, &[&own, &roles, &ENDPOINT_GROUP])
             .await?;
         let mut found = Overrides::default();
         let mut sources = Vec::new();

@@ -5,18 +5,14 @@ use cluster_core::features::settings::{key, literal};
 use super::alter_system;
 use super::entry::Entry;
 
-const TSV_HEADER: &str = "key\tvalue";
-const TSV_HEADER_WITH_SOURCE: &str = "key\tvalue\tsource";
-
 /// Reads a document, which may also contain `ALTER SYSTEM` statements.
 pub(super) fn read(text: &str) -> Result<Vec<Entry>, Vec<String>> {
     let (mut entries, mut problems) = (Vec::new(), Vec::new());
-    let (mut rest, mut number, mut is_tsv) = (text, 1, false);
-    let mut has_source = false;
+    let (mut rest, mut number, mut columns) = (text, 1, None);
     while !rest.is_empty() {
         let (line, mut after) = rest.split_once('\n').unwrap_or((rest, ""));
-        let result = if [TSV_HEADER, TSV_HEADER_WITH_SOURCE].contains(&line.trim()) {
-            (is_tsv, has_source) = (true, line.trim() == TSV_HEADER_WITH_SOURCE);
+        let result = if let Some(count) = header_columns(line) {
+            columns = Some(count);
             Ok(None)
         } else if is_blank(line) {
             Ok(None)
@@ -28,10 +24,9 @@ pub(super) fn read(text: &str) -> Result<Vec<Entry>, Vec<String>> {
                 entry
             })
         } else {
-            // A line that was added by hand may lack the source.
-            let cells = line.trim_start().rsplit_once('\t');
-            let cells = cells.filter(|(kept, _)| has_source && kept.contains('\t'));
-            entry(cells.map_or(line.trim_start(), |(kept, _)| kept), is_tsv).map(Some)
+            let kept = without_source(line.trim_start(), columns);
+            kept.and_then(|kept| entry(kept, columns.is_some()))
+                .map(Some)
         };
         match result {
             Ok(found) => entries.extend(found.map(|entry| Entry {
@@ -47,6 +42,31 @@ pub(super) fn read(text: &str) -> Result<Vec<Entry>, Vec<String>> {
         Ok(entries)
     } else {
         Err(problems)
+    }
+}
+
+/// The number of columns, if the line is the header of a TSV.
+fn header_columns(line: &str) -> Option<usize> {
+    let line = line.trim().to_lowercase();
+    let names: Vec<&str> = line.split('\t').map(str::trim).collect();
+    names.starts_with(&["key", "value"]).then_some(names.len())
+}
+
+/// Cuts a row of a TSV after its value. Without a header, a source cannot be told from a value's end.
+fn without_source(line: &str, columns: Option<usize>) -> Result<&str, String> {
+    let cells: Vec<&str> = line.trim_end().split('\t').collect();
+    match (columns, &cells[..]) {
+        (Some(3..), [key, value, _, ..]) => Ok(&line[..key.len() + 1 + value.len()]),
+        (None, [key, value, source])
+            if !key.contains('=')
+                && !value.trim_start().starts_with('=')
+                && !source.starts_with(['#', '=']) =>
+        {
+            Err(format!(
+                "{key}: three columns need the header line of `settings show -o tsv`; otherwise write KEY = VALUE"
+            ))
+        }
+        _ => Ok(line),
     }
 }
 
@@ -116,4 +136,36 @@ fn without_comment(text: &str, is_own_key: bool) -> &str {
         }
     }
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn value(text: &str) -> Result<Option<String>, Vec<String>> {
+        read(text).map(|mut entries| entries.remove(0).value)
+    }
+
+    #[test]
+    fn the_source_of_a_row_never_becomes_part_of_its_value() {
+        let row = "parameters.app.tenant\tacme\tcluster setting";
+        for (header, end) in [
+            ("key\tvalue\tsource", ""),
+            ("Key \t Value\tSource\t", "\t"),
+            ("key\tvalue\tsource\tnote", "\tchecked"),
+        ] {
+            let text = format!("{header}\n{row}{end}\n");
+            assert_eq!(value(&text), Ok(Some("acme".to_owned())), "{text}");
+        }
+        for text in [row, "parameters.app.tenant\t\tdefault"] {
+            assert!(value(text).is_err_and(|it| it[0].contains("header line")));
+        }
+        for text in [
+            "work_mem\t= 9MB\t# more",
+            "work_mem\t9MB\t# more",
+            "work_mem\t=\t9MB",
+        ] {
+            assert_eq!(value(text), Ok(Some("9MB".to_owned())), "{text}");
+        }
+    }
 }
