@@ -125,6 +125,14 @@ fn conditions() -> Vec<(char, LocalStatus, Duration)> {
     unbalanced.own.tags.noloadbalance = true;
     let mut stale = board("b", standby(true, replayed));
     stale.postgres_answered_at = Some(NOW.before(Duration::from_secs(10)));
+    let disconnected = |age_ms| {
+        let mut status = standby(false, replayed);
+        if let cluster_core::PostgresStatus::Standby(own) = &mut status {
+            own.replayed_at_unix_ms =
+                Some(cluster_host::clock::millis(cluster_host::clock::wall_clock()) - age_ms);
+        }
+        board("b", status)
+    };
     let ruled = |k, also: &[&str]| {
         let mut board = board("b", standby(true, replayed));
         let mut state = (*board.state).clone();
@@ -140,7 +148,9 @@ fn conditions() -> Vec<(char, LocalStatus, Duration)> {
         ('N', closed, held),
         ('S', silent, held),
         ('R', board("b", standby(true, replayed)), Duration::ZERO),
-        ('A', board("b", standby(false, replayed)), Duration::ZERO),
+        ('A', disconnected(0), Duration::ZERO),
+        // It has lacked the primary's commits for an hour.
+        ('D', disconnected(3_600_000), Duration::ZERO),
         ('O', unbalanced, Duration::ZERO),
         ('T', stale, Duration::ZERO),
         ('X', board("b", stopped()), Duration::ZERO),
@@ -165,8 +175,8 @@ const HEALTH: &[(&str, &str)] = &[
     ("/my-replica-check", "RAYQ"),
     ("/read-only", "PRAYQ"),
     ("/read-only/x", "PRAYQ"),
-    ("/health", "PLNSRAOYQ"),
-    ("/healthz", "PLNSRAOYQ"),
+    ("/health", "PLNSRADOYQ"),
+    ("/healthz", "PLNSRADOYQ"),
     ("/sync", "Y"),
     ("/synchronous", "Y"),
     ("/sync/x", ""),
@@ -185,16 +195,16 @@ const HEALTH: &[(&str, &str)] = &[
 ];
 
 const OTHERS: &[(&str, &str)] = &[
-    ("/patroni", "PLNSRAOTXYQ"),
-    ("/patroni/x", "PLNSRAOTXYQ"),
-    ("/cluster", "PLNSRAOTXYQ"),
-    ("/history", "PLNSRAOTXYQ"),
-    ("/config", "PLNSRAOTXYQ"),
-    ("/metrics", "PLNSRAOTXYQ"),
-    ("/liveness", "PLNSRAOTXYQ"),
+    ("/patroni", "PLNSRADOTXYQ"),
+    ("/patroni/x", "PLNSRADOTXYQ"),
+    ("/cluster", "PLNSRADOTXYQ"),
+    ("/history", "PLNSRADOTXYQ"),
+    ("/config", "PLNSRADOTXYQ"),
+    ("/metrics", "PLNSRADOTXYQ"),
+    ("/liveness", "PLNSRADOTXYQ"),
     ("/readiness", "PROYQ"),
     ("/readiness?lag=1", "P"),
-    ("/dsn", "PLNSRAOTXYQ"),
+    ("/dsn", "PLNSRADOTXYQ"),
 ];
 
 #[tokio::test]
@@ -422,7 +432,7 @@ async fn cluster_document_reports_synchronous_standbys() {
 
 /// Roles and health checks follow the activated sync quorum, not a proposed one.
 #[tokio::test]
-async fn proposed_sync_quorum_changes_no_role_until_activated() {
+async fn a_proposed_removal_ends_the_synchronous_role_at_once() {
     let mut proposed = board("b", standby(true, 0x3ff_0000));
     let mut state = (*proposed.state).clone();
     with_rule(&mut state, 1, &[]);
@@ -434,8 +444,7 @@ async fn proposed_sync_quorum_changes_no_role_until_activated() {
     proposed.state = Arc::new(state);
     let world = World::new(proposed.clone());
     let running = serve(&world, None, None).await;
-    assert_eq!(get(running.http, "/sync").await.code, 200);
-    assert_eq!(get(running.http, "/async").await.code, 503);
+    assert_eq!(get(running.http, "/sync").await.code, 503);
     let mut state = (*proposed.state).clone();
     state.live_quorums.remove(0);
     proposed.state = Arc::new(state);

@@ -9,7 +9,7 @@ paths:
     summary: "Same as `/primary`"
   /primary:
     $ref: "#/components/pathItems/HealthCheck"
-    summary: "This member holds a valid lease and PostgreSQL responds as a primary"
+    summary: "This member holds a valid lease and PostgreSQL responds and accepts logins as a primary"
   /master:
     $ref: "#/components/pathItems/HealthCheck"
     summary: "Same as `/primary`"
@@ -24,7 +24,7 @@ paths:
     summary: "The standby leader of a standby cluster"
   /replica:
     $ref: "#/components/pathItems/HealthCheck"
-    summary: "A running standby that is not the standby leader and has no `noloadbalance` tag or full data volume"
+    summary: "A standby that is fit for reads, other than the standby leader"
   /read-only:
     $ref: "#/components/pathItems/HealthCheck"
     summary: "Leader or replica"
@@ -57,7 +57,7 @@ paths:
     summary: "Leader or quorum replica"
   /health:
     $ref: "#/components/pathItems/HealthCheck"
-    summary: "PostgreSQL is running and responds"
+    summary: "PostgreSQL is running, responds and accepts logins"
   /liveness:
     get:
       summary: "Check that the member loop is running"

@@ -1,9 +1,10 @@
 //! Chooses the database for the daemon's sessions, pg_rewind and slot synchronization.
 //!
-//! That is `postgres`, or `clusterd`, which the primary creates if `postgres` is dropped or closed.
+//! That is `postgres`, or `clusterd`, which the primary creates if `postgres` is dropped, closed or broken.
 //! Other databases are used only temporarily, because a session prevents copying or dropping its
 //! database.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,12 +16,15 @@ use crate::conf::conninfo;
 use crate::options::Upstream;
 use crate::server::processes;
 use crate::session::{Session, Text};
-use crate::{ConfigFiles, Error, Postgres, Sessions, limits};
+use crate::{ConfigFiles, Error, Postgres, Sessions, StateDir, limits};
 
 const DEFAULT: &str = "postgres";
 const FALLBACK: &str = "clusterd";
 /// The databases that pg_hba.conf opens to other members, in order of preference.
 pub(crate) const MAINTENANCE: [&str; 2] = [DEFAULT, FALLBACK];
+
+/// Keeps the result of [`USABLE`], because without a session no database can be found.
+const FILE: &str = "databases.json";
 
 /// PostgreSQL waits five seconds for other sessions to leave a database.
 const VACATE_FOR: Duration = Duration::from_secs(6);
@@ -34,7 +38,7 @@ const CREATE_LIMIT: Duration = Duration::from_secs(300);
 const USABLE: &str = "\
 SELECT datname::text FROM pg_database \
 WHERE datallowconn AND datconnlimit <> -2 AND (datname <> 'postgres' OR datconnlimit NOT BETWEEN 0 AND 9) \
-ORDER BY array_position(ARRAY['postgres', 'clusterd', 'template1'], datname::text), oid LIMIT 4";
+ORDER BY array_position(ARRAY['postgres', 'clusterd', 'template1'], datname::text), oid LIMIT 8";
 
 /// Whether a command that copies, renames, moves or drops this database waits for us to leave.
 /// The first test avoids reading `pg_locks`, which briefly stops the lock manager.
@@ -50,6 +54,8 @@ SELECT CASE WHEN EXISTS (SELECT FROM pg_stat_get_activity(NULL) WHERE state = 'a
 pub(crate) struct Choice {
     /// The latest result of [`USABLE`].
     usable: Vec<String>,
+    /// The databases in which sessions fail while they work in another, each with its error.
+    broken: BTreeMap<String, String>,
     /// The database that was left for a user's command, and when.
     vacated: Option<(String, Instant)>,
     /// Since when no maintenance database is usable.
@@ -64,40 +70,80 @@ impl Choice {
         vacated.is_some_and(|(vacated, at)| vacated == name && at.elapsed() < VACATE_FOR)
     }
 
-    fn candidates(&self) -> Vec<String> {
+    fn candidates(&self, retries_broken: bool) -> Vec<String> {
         let mut names = self.usable.clone();
         for name in [DEFAULT, FALLBACK, "template1"].map(str::to_owned) {
             if !names.contains(&name) {
                 names.push(name);
             }
         }
-        names.sort_by_key(|name| self.is_vacated(name));
+        names.sort_by_key(|name| {
+            let is_avoided = !retries_broken && self.broken.contains_key(name);
+            (is_avoided, self.is_vacated(name))
+        });
         names
     }
 
+    fn working(&self) -> impl Iterator<Item = &String> {
+        let usable = self.usable.iter();
+        usable.filter(|name| !self.broken.contains_key(*name))
+    }
+
     fn maintenance(&self) -> Option<&'static str> {
-        let best = self.usable.first()?;
+        let best = self.working().next()?;
         MAINTENANCE.into_iter().find(|name| name == best)
     }
 }
 
 impl Sessions {
-    /// Opens a superuser session in the first database that accepts it.
+    /// Opens a superuser session in the first database in which it works.
     pub(crate) async fn connect_with(&self, statement_limit: Duration) -> Result<Session, Error> {
-        let mut candidates = self.databases.choice.lock().candidates();
+        self.connect_to_best(statement_limit, false).await
+    }
+
+    pub(crate) async fn connect_to_best(
+        &self,
+        statement_limit: Duration,
+        retries_broken: bool,
+    ) -> Result<Session, Error> {
+        let mut candidates = self.databases.choice.lock().candidates(retries_broken);
         // A blocked login keeps its connection slot even after we disconnect.
         let blocked = self.databases_with_blocked_login();
         candidates.retain(|name| !blocked.contains(name));
         let mut first_error = (!blocked.is_empty()).then_some(Error::LoginBlocked);
+        let mut broken = BTreeMap::new();
         for name in candidates {
-            match self.connect_to(&name, statement_limit).await {
-                Err(error) if error.sql_state().is_some_and(is_about_database) => {
-                    first_error.get_or_insert(error);
+            let error = match self.connect_and_test(&name, statement_limit).await {
+                Ok(session) => {
+                    // Only now is it known that the faults are not the whole server's.
+                    let mut choice = self.databases.choice.lock();
+                    choice.broken.extend(broken);
+                    choice.broken.remove(&name);
+                    return Ok(session);
                 }
-                result => return result,
+                Err(error) => error,
+            };
+            match error.sql_state() {
+                Some(
+                    &SqlState::INVALID_CATALOG_NAME | &SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE,
+                ) => {}
+                Some(_) if error.fails_clients() => {
+                    broken.insert(name, error.server_message());
+                    first_error
+                        .take_if(|first| first.sql_state().is_some() && !first.fails_clients());
+                }
+                _ => return Err(error),
             }
+            first_error.get_or_insert(error);
         }
         Err(first_error.unwrap_or(Error::LoginBlocked))
+    }
+
+    /// An extension may load its library only for the first statement.
+    async fn connect_and_test(&self, database: &str, limit: Duration) -> Result<Session, Error> {
+        let session = self.connect_to(database, limit).await?;
+        session.batch(limits::LOGIN, "SELECT").await?;
+        Ok(session)
     }
 
     fn databases_with_blocked_login(&self) -> Vec<String> {
@@ -145,13 +191,23 @@ pub(crate) struct Databases {
 }
 
 impl Databases {
+    pub(crate) fn new(state_dir: &StateDir) -> Databases {
+        let databases = Databases::default();
+        databases.choice.lock().usable = state_dir.read_json(FILE);
+        databases
+    }
+
+    /// The broken database that the daemon would prefer to the one it uses, and its error.
+    pub(crate) fn first_broken(&self) -> Option<(String, String)> {
+        let choice = self.choice.lock();
+        let name = choice.usable.first()?;
+        Some((name.clone(), choice.broken.get(name)?.clone()))
+    }
+
     /// Whether a long-lived session should reconnect to a better database.
     pub(crate) fn should_move(&self, session: &Session) -> bool {
         let databases = self.choice.lock();
-        let best = databases
-            .usable
-            .iter()
-            .find(|name| !databases.is_vacated(name));
+        let best = databases.working().find(|name| !databases.is_vacated(name));
         best.is_some_and(|best| best != session.database())
     }
 
@@ -171,9 +227,11 @@ impl Postgres {
         let rows = session.query(limit, USABLE, &[]).await?;
         let is_wanted: bool = session.query_one(limit, IS_WANTED, &[]).await?.get(0);
         let before = self.databases().maintenance();
-        {
+        let usable: Vec<String> = rows.iter().map(|row| row.get::<_, Text>(0).0).collect();
+        let is_new = {
             let mut databases = self.databases().choice.lock();
-            databases.usable = rows.iter().map(|row| row.get::<_, Text>(0).0).collect();
+            let is_new = std::mem::replace(&mut databases.usable, usable.clone()) != usable;
+            databases.broken.retain(|name, _| usable.contains(name));
             if is_wanted {
                 databases.vacated = Some((session.database().to_owned(), Instant::now()));
             }
@@ -181,12 +239,18 @@ impl Postgres {
                 Some(_) => None,
                 None => databases.missing_since.or(Some(Instant::now())),
             };
-        }
+            is_new
+        };
         if self.databases().should_move(&session) {
             self.sessions().replace_shared().await?;
         }
         if self.databases().maintenance() != before && self.config().copies_logical_slots() {
             self.edit_config(|_| {}).await?;
+        }
+        if is_new {
+            let json = serde_json::json!(usable).to_string();
+            self.on_disk(move |it| it.state_dir().write(FILE, json.as_bytes()))
+                .await??;
         }
         Ok(())
     }
@@ -218,15 +282,4 @@ impl ConfigFiles {
         }
         format!("{conninfo} dbname={}", conninfo::quote_value(database))
     }
-}
-
-/// The database is missing or closed, or this host lacks its locale or encoding conversion.
-fn is_about_database(state: &SqlState) -> bool {
-    [
-        SqlState::INVALID_CATALOG_NAME,
-        SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE,
-        SqlState::INVALID_PARAMETER_VALUE,
-        SqlState::FEATURE_NOT_SUPPORTED,
-    ]
-    .contains(state)
 }

@@ -88,9 +88,10 @@ pub use replication::links::{Reconnections, intact_links};
 pub use replication::roles::Roles;
 pub use replication::sync_quorum::{CommitOverrides, LoadedSyncQuorum};
 pub use scrub::{OtherMembers, ScrubControl, ScrubError, Scrubber};
+pub use server::activity::Activity;
 pub use server::checkpoints::LatestCheckpoint;
 pub use server::priority::Examined;
-pub use server::probe::Probed;
+pub use server::probe::{Login, Probed};
 pub use server::promote::Promotion;
 pub use server::reachability::Reachability;
 pub use session::Sessions;
@@ -145,6 +146,8 @@ struct Inner {
     unlogged: Mutex<Option<((u64, cluster_core::Lsn), bool)>>,
     /// Why the latest observation was made without SQL.
     sql_refusal: Mutex<Option<String>>,
+    /// See [`Postgres::is_advancing`].
+    advancing_until: Mutex<Option<tokio::time::Instant>>,
     /// The postmaster that is known to use the configured upstream, and since when.
     upstream_loaded: Mutex<Option<(i32, tokio::time::Instant)>>,
     /// The latest reload was done without SQL, so its hba lines were not validated.
@@ -184,7 +187,7 @@ impl Postgres {
         let state_dir = StateDir::new(&options.state_dir, owner);
         let wal = WalDir::new(&options.data_dir.join("pg_wal"), owner);
         let postmaster = Postmaster::new(&supervisor);
-        let databases = Databases::default();
+        let databases = Databases::new(&state_dir);
         let tools = Tools::new(&options, binaries, owner, &supervisor, &state_dir);
         let data = DataDir::new(&options, binaries, owner, &state_dir, &wal);
         let control = ControlFile::new(&options, &tools, &data);
@@ -223,6 +226,7 @@ impl Postgres {
             scrubber,
             observer: tokio::sync::Mutex::default(),
             sql_refusal: Mutex::default(),
+            advancing_until: Mutex::default(),
             upstream_loaded: Mutex::default(),
             is_reload_unverified: AtomicBool::default(),
             change_lock: tokio::sync::Mutex::default(),

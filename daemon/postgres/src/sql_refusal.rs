@@ -3,6 +3,9 @@
 //! Exhausted connection slots, catalog locks, privileges and the wraparound limit all follow the
 //! data or the clients to the next primary, so a failover would not help.
 
+use std::io;
+use std::io::ErrorKind::{BrokenPipe, ConnectionReset};
+
 use tokio_postgres::error::SqlState;
 
 use crate::server::processes;
@@ -47,6 +50,29 @@ impl Error {
         }
     }
 
+    /// Whether a session could not be used because something is broken or missing, so that a client's
+    /// would fail too. Clients do not depend on the daemon's role, socket or descriptors.
+    pub(crate) fn fails_clients(&self) -> bool {
+        let Error::Sql { source } = self else {
+            return false;
+        };
+        let cause = std::error::Error::source(source).and_then(|it| it.downcast_ref::<io::Error>());
+        let is_unreachable = cause.is_some_and(|it| {
+            it.raw_os_error().is_some() && !matches!(it.kind(), ConnectionReset | BrokenPipe)
+        });
+        // The host lacks the database's locale or encoding conversion.
+        let lacks_locale = matches!(
+            source.code(),
+            Some(&SqlState::INVALID_PARAMETER_VALUE | &SqlState::FEATURE_NOT_SUPPORTED)
+        );
+        lacks_locale || !self.is_refusal() && !is_unreachable
+    }
+
+    /// Whether the server gave no answer in time, which says nothing about its state.
+    pub fn is_timeout(&self) -> bool {
+        matches!(self, Error::SqlTimedOut { .. })
+    }
+
     /// Whether the session was terminated, so that a new one may succeed.
     pub(crate) fn is_disconnect(&self) -> bool {
         self.sql_state() == Some(&SqlState::ADMIN_SHUTDOWN)
@@ -72,7 +98,7 @@ impl Postgres {
 impl Sessions {
     /// Recognizes a timeout that is caused by a lock. `lock_timeout` does not apply during login.
     pub(crate) fn explain_timeout(&self, postmaster: i32, error: Error) -> Error {
-        let is_blocked = matches!(error, Error::SqlTimedOut { .. })
+        let is_blocked = error.is_timeout()
             && !processes::blocked_logins(postmaster, &self.options.superuser).is_empty();
         if !is_blocked {
             return error;

@@ -10,14 +10,16 @@ use std::time::Duration;
 use async_trait::async_trait;
 use cluster_core::base::lease::{BootTime, LeaseTimes};
 use cluster_core::base::remote_primary::RemotePrimary;
+use cluster_core::features::failover::member::logins;
 use cluster_core::features::notifications::callback::CallbackStats;
 use cluster_core::features::sites::state::{RemoteProbe, SiteView};
 use cluster_core::features::status::jobs::{Job, JobState, jobs};
+use cluster_core::features::status::reads::{self, Unfit};
 use cluster_core::{
     ArchiveAudit, ClusterState, ClusterView, Command, MemberKind, MemberName, MemberReport, NodeId,
     PostgresStatus, ReceivedReport, Settings,
 };
-use cluster_host::clock::millis;
+use cluster_host::clock::{millis, wall_clock};
 use clusterd_guard::mutants::{self, Mutant};
 
 use crate::features::sites::other_site::OtherSite;
@@ -126,6 +128,27 @@ impl LocalStatus {
             .unwrap_or_default()
     }
 
+    /// For how long this member has been out of touch with the cluster. `merged_at` begins at the daemon's
+    /// start.
+    pub fn isolated_for(&self, now: BootTime) -> Duration {
+        now.since(self.merged_at).max(self.without_quorum())
+    }
+
+    /// Why a member must not serve reads as a standby, if so.
+    pub fn read_obstacle(&self, member: &MemberName, now: BootTime) -> Option<Unfit> {
+        let (isolated_for, wall) = (self.isolated_for(now), millis(wall_clock()));
+        self.with_view(now, |view| {
+            reads::obstacle(view, member, isolated_for, wall)
+        })
+    }
+
+    /// Whether PostgreSQL has answered within `limit`, and lets new clients in.
+    pub fn responds(&self, now: BootTime, limit: Duration) -> bool {
+        let is_recent = |at| now.since(at) < limit;
+        self.postgres_answered_at.is_some_and(is_recent)
+            && logins::failure(&self.own.postgres, &self.own.health).is_none()
+    }
+
     /// Evaluates a core query against the cluster view at `now`.
     pub fn with_view<T>(&self, now: BootTime, query: impl FnOnce(&ClusterView) -> T) -> T {
         let since_merged = now.since(self.merged_at);
@@ -185,10 +208,9 @@ impl LocalStatus {
     }
 
     /// Whether this member is serving as the primary. Requires a valid lease, an activated epoch, a
-    /// recent answer from PostgreSQL and a `pg_hba.conf` that admits clients.
+    /// recent answer from PostgreSQL, working logins and a `pg_hba.conf` that admits clients.
     pub fn serves_as_primary(&self, lease: &dyn LeaseView) -> bool {
-        let is_recent = |at| lease.now().since(at) < Duration::from_secs(2);
-        self.admits_clients(lease) && self.postgres_answered_at.is_some_and(is_recent)
+        self.admits_clients(lease) && self.responds(lease.now(), Duration::from_secs(2))
     }
 
     /// Like [`LocalStatus::serves_as_primary`], however slowly PostgreSQL answers.

@@ -15,6 +15,12 @@ impl World {
         });
     }
 
+    fn fail_logins(&mut self, node: usize, survives_restart: bool) {
+        let postgres = &mut self.nodes[node].postgres;
+        postgres.impairments.logins_fail = Some((self.now, postgres.starts));
+        postgres.impairments.lacks_library = survives_restart;
+    }
+
     /// Starts a reinit that takes an hour.
     fn begin_reinit(&mut self, node: usize) {
         self.nodes[node].postgres.impairments.copy_takes = 3600 * SECOND;
@@ -136,4 +142,50 @@ fn crashed_primary_hands_over_its_wal_and_rejoins_without_a_rewind() {
             });
         });
     }
+}
+
+#[test]
+fn primary_that_fails_every_login_gives_way_to_a_member_that_does_not() {
+    for_each_seed(3, |world, primary, _| {
+        world.fail_logins(primary, false);
+        world.fails_over_within(3 * lease(), primary);
+        world.must_heal();
+    });
+}
+
+#[test]
+fn a_login_fault_of_all_members_is_repaired_by_restarts_if_it_can_be() {
+    for_each_seed(3, |world, primary, _| {
+        (0..3).for_each(|node| world.fail_logins(node, false));
+        world.fails_over_within(10 * lease(), primary);
+    });
+    for_each_seed(3, |world, primary, standby| {
+        let starts = world.nodes[standby].postgres.starts;
+        (0..3).for_each(|node| world.fail_logins(node, true));
+        (0..3).for_each(|_| world.keeps_primary(primary));
+        assert_eq!(world.nodes[standby].postgres.starts, starts + 1);
+    });
+}
+
+#[test]
+fn primary_that_works_off_a_lock_queue_keeps_its_role() {
+    for_each_seed(3, |world, primary, _| {
+        world.nodes[primary].postgres.impairments.has_lock_queue = Some(world.now);
+        (0..4).for_each(|_| world.keeps_primary(primary));
+    });
+}
+
+#[test]
+fn slow_promotion_is_neither_repeated_nor_deprived_of_its_standbys() {
+    for_each_seed(3, |world, primary, _| {
+        for node in &mut world.nodes {
+            node.postgres.impairments.promotion_takes = 400 * SECOND;
+        }
+        let epoch = world.log.newest().epoch();
+        world.inject(FaultKind::HostLost(primary));
+        world.fails_over_within(400 * SECOND + 3 * lease(), primary);
+        let state = world.log.newest();
+        assert_eq!(state.epoch(), epoch.next());
+        assert_eq!(state.activated_quorum().map(|it| it.k), Some(1));
+    });
 }

@@ -247,6 +247,10 @@ pub const UNREACHABLE: &[(Key, &str)] = &[
         ("reason", "awaiting-restart", ""),
         "no simulated member leaves; covered by rule tests and a scenario",
     ),
+    (
+        ("reason", "logins-fail", ""),
+        "logins fail only in the schedules of `impaired.rs`",
+    ),
     (("reason", "strayed", ""), MANUAL_PROMOTION),
     (("action", "Quarantine", ""), MANUAL_PROMOTION),
     (("reason", "replay-everything", ""), NEVER_HELD),

@@ -305,11 +305,9 @@ impl World {
                     None
                 }
             }
-            Action::RestartStandby {
-                request: Some(request),
-            } => self.restart_standby(node, request, current_step),
-            // Simulated standbys never pause for a parameter change.
-            Action::RestartStandby { request: None } => None,
+            Action::RestartStandby { request } => {
+                self.restart_standby(node, request.as_ref(), current_step)
+            }
             Action::Reload { request } => {
                 self.record(node, ActionOutcome::RequestDone(request.clone()));
                 None
@@ -471,6 +469,7 @@ impl World {
             2 => {
                 let at = self.now + self.random.between(5 * MS, 250 * MS);
                 let host = &mut self.nodes[node];
+                let at = at + host.postgres.impairments.promotion_takes;
                 if let Process::Recovery(recovery) = &mut host.postgres.process {
                     recovery.promoting = Some((at, timeline));
                 }
@@ -594,13 +593,18 @@ impl World {
         Some(20 * MS)
     }
 
-    fn restart_standby(&mut self, node: usize, request: &RequestId, step: u8) -> Option<Micros> {
+    fn restart_standby(
+        &mut self,
+        node: usize,
+        request: Option<&RequestId>,
+        step: u8,
+    ) -> Option<Micros> {
         if step == 0 {
             let at = self.now + self.random.between(10 * MS, 200 * MS);
             self.nodes[node].postgres.begin_stop(at, true);
             return Some(220 * MS);
         }
-        if self.nodes[node].postgres.set_is_empty() {
+        if let Some(request) = request.filter(|_| self.nodes[node].postgres.set_is_empty()) {
             self.record(node, ActionOutcome::RequestDone(request.clone()));
         }
         None

@@ -13,6 +13,7 @@ use cluster_core::cluster::report::LongOperation;
 use cluster_core::cluster::view::ProcessSet;
 use cluster_core::features::drills::state::DrillFault;
 use cluster_core::features::failover::eligibility::promotion_blockers;
+use cluster_core::features::failover::state::health::LoginFailure;
 use cluster_core::{
     Action, ClusterState, Command, Health, MemberKind, MemberReport, MemberVerdict, MemberView,
     PostgresStatus, decide_member, wants_renewal,
@@ -184,7 +185,12 @@ impl World {
         let pending_restart = crate::world::restart::pending(&host.postgres);
         // The hosts with an even index can read the archive.
         let reads_archive = node.is_multiple_of(2);
+        let impairments = &host.postgres.impairments;
+        let age_ms = |since| (self.now - since) / 1000;
         let health = (probe.is_some()
+            || impairments.promotion_takes > 0
+            || impairments.logins_fail.is_some()
+            || impairments.has_lock_queue.is_some()
             || reads_archive
             || pending_restart.is_some()
             || host.missing_volume.is_some())
@@ -192,6 +198,22 @@ impl World {
             let mut health = Box::<Health>::default();
             health.failover.reads_archive = reads_archive;
             health.failover.data_volume = probe;
+            health.failover.is_advancing = impairments.promotion_takes > 0
+                && matches!(&host.postgres.process, Process::Recovery(it) if it.promoting.is_some());
+            health.failover.login_failure = impairments.logins_fail.map(|(since, starts)| LoginFailure {
+                started_unix_ms: match &postgres {
+                    PostgresStatus::Primary(_) => host.postgres.commits.as_ref().map(|it| it.started),
+                    other => other.started_unix_ms(),
+                },
+                for_ms: age_ms(since),
+                survived_restart: host.postgres.starts > starts,
+            });
+            health.failover.computed_age_ms = impairments.has_lock_queue.map(|_| 500);
+            health.failover.commit = impairments.has_lock_queue.map(|since| Probe {
+                last_ok_age_ms: age_ms(since),
+                is_stuck: true,
+                ..Probe::default()
+            });
             health.failover.missing_volume = self.missing_volume(node);
             health.settings.pending_restart = pending_restart;
             health
@@ -710,6 +732,8 @@ impl World {
         if host.scrubber.is_none()
             && self.nodes.iter().all(|node| node.missing_volume.is_none())
             && host.storage_stuck.is_none()
+            && host.postgres.impairments.logins_fail.is_none()
+            && host.postgres.impairments.has_lock_queue.is_none()
             && host.postgres.wedged_since.is_none()
             && host.shortage.is_none()
             && self.state_of(node).fast_forward.is_none()

@@ -126,6 +126,14 @@ pub struct Impairments {
     pub storage_progresses: bool,
     /// Additional duration of a rewind or clone.
     pub copy_takes: Micros,
+    /// Additional duration of a promotion, during which it makes progress.
+    pub promotion_takes: Micros,
+    /// Since when new sessions fail, and the number of starts until then.
+    pub logins_fail: Option<(Micros, u32)>,
+    /// A restart does not repair the logins.
+    pub lacks_library: bool,
+    /// Since when commits wait while the backends compute.
+    pub has_lock_queue: Option<Micros>,
 }
 
 /// A server out of recovery.
@@ -261,6 +269,9 @@ impl Postgres {
     /// Starts in recovery. The caller has checked signal, marker and processes.
     pub fn start(&mut self, ready_at: Micros) {
         self.starts += 1;
+        if !self.impairments.lacks_library {
+            self.impairments.logins_fail = None;
+        }
         self.continues_in = None;
         self.process = Process::Starting {
             until: ready_at + self.startup_takes,

@@ -237,6 +237,15 @@ impl Sender {
 }
 
 impl PostgresStatus {
+    /// When the postmaster started, if it is a primary or a standby.
+    pub fn started_unix_ms(&self) -> Option<u64> {
+        match self {
+            PostgresStatus::Primary(primary) => Some(primary.started_unix_ms),
+            PostgresStatus::Standby(standby) => Some(standby.started_unix_ms),
+            _ => None,
+        }
+    }
+
     /// Whether this is a stopped primary whose unlogged tables are intact.
     pub fn holds_unlogged_rows(&self) -> bool {
         matches!(self, PostgresStatus::Stopped(stopped)

@@ -19,6 +19,7 @@ pub struct LeaderMemory {
     leading_since: Duration,
     listening_since: Duration,
     renewing_since: Duration,
+    promoting_at: Option<Duration>,
     observed_at: BootTime,
     ended: Option<(Epoch, BootTime)>,
     requests: BTreeMap<RequestId, (Step, BootTime)>,
@@ -71,6 +72,9 @@ impl LeaderMemory {
             .is_some_and(|it| matches!(it.report.postgres, PostgresStatus::Unresponsive { .. }));
         if is_deaf || is_stalled || granter.base_age() > limit {
             self.renewing_since = stamp;
+        }
+        if state.granted().is_some_and(|it| it.fork.is_none()) {
+            self.promoting_at = Some(stamp);
         }
         self.note_changes(state, stamp, now);
     }
@@ -156,6 +160,7 @@ impl LeaderMemory {
             leading_for: since(self.leading_since),
             listening_for: since(self.listening_since),
             renewing_for: since(self.renewing_since),
+            promoted_for: self.promoting_at.map_or(Duration::MAX, since),
             base_age: granter.base_age(),
             grant_age: granter.grant_age(),
             lease_waited_out: granter.lease_waited_out(),

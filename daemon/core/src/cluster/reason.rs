@@ -106,8 +106,7 @@ reasons! {
     SnapshotAbandoned(member: MemberName) => member,
     /// Starting a job that is due under backup_schedule, verify_schedule or prune_schedule.
     BackupDue(member: MemberName) => member,
-    /// A scheduled backup, verification or pruning job is due and will start as soon as a member
-    /// can run it.
+    /// A scheduled backup, verification or pruning job is due and will start as soon as a member can run it.
     BackupWaits(cause: String) => cause,
     /// A scheduled backup, verification or pruning job failed because its member has been
     /// unreachable for 30 seconds; it may be retried.
@@ -169,8 +168,7 @@ reasons! {
     /// `clusterctl unmanage` has ended the cluster, and no member is ever promoted again. Run
     /// `clusterctl unmanage --standby` on the remaining hosts.
     Dissolved,
-    /// Waiting for members to stop replication and report their end of WAL before choosing a
-    /// primary.
+    /// Waiting for members to stop replication and report their end of WAL before choosing a primary.
     Sealing(members: Vec<MemberName>) => join_names(members),
     /// Waiting for the old primary's lease to expire before promoting another member.
     LeaseRunning(left: Duration) => format!("{} ms left", left.as_millis()),
@@ -398,7 +396,7 @@ reasons! {
     Stopping,
     /// PostgreSQL is not responding.
     Unresponsive(age: Duration) => format!("for {} ms", age.as_millis()),
-    /// Stopping the primary: its storage does not accept writes.
+    /// Stopping the primary: it cannot write, or every new session fails.
     CannotWrite(cause: String) => cause,
     /// Could not determine the state of PostgreSQL; taking no action.
     #[strum(serialize = "cannot-tell")]
@@ -407,6 +405,8 @@ reasons! {
     /// lower than on the primary.
     #[strum(serialize = "too-little")]
     ParameterTooLow,
+    /// Restarting this standby, because every new session fails.
+    LoginsFail,
     /// Restarting this standby before its promotion, to load its copies of the logical slots.
     LoadSlots,
     /// Streaming from the primary instead, because the `replicatefrom` upstream is sending no WAL.

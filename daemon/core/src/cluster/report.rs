@@ -128,14 +128,10 @@ impl MemberReport {
     /// The changes that require a restart of the running server. Empty if no server is running or
     /// they are not yet known.
     pub fn pending_restart(&self) -> &[PendingRestart] {
-        let started = match &self.postgres {
-            PostgresStatus::Primary(primary) => primary.started_unix_ms,
-            PostgresStatus::Standby(standby) => standby.started_unix_ms,
-            _ => return &[],
-        };
+        let started = self.postgres.started_unix_ms();
         let pending = self.health.settings.pending_restart.as_ref();
         pending
-            .filter(|pending| pending.of_unix_ms == started)
+            .filter(|pending| Some(pending.of_unix_ms) == started)
             .map_or(&[], |pending| &pending.what)
     }
 }

@@ -34,6 +34,8 @@ pub struct ClusterView<'a> {
     pub listening_for: Duration,
     /// How much of that time the primary has been responding and renewing its lease, without interruption.
     pub renewing_for: Duration,
+    /// The time since this leader last saw a promotion in progress. Standbys attach only after it.
+    pub promoted_for: Duration,
     /// The time since the latest of: process start, becoming leader, and the last confirmed
     /// renewal.
     pub base_age: Duration,
@@ -87,6 +89,7 @@ impl<'a> ClusterView<'a> {
             is_called_by_quorum: true,
             listening_for: Duration::MAX,
             renewing_for: Duration::MAX,
+            promoted_for: Duration::MAX,
             base_age: Duration::ZERO,
             grant_age: None,
             lease_waited_out: true,
@@ -400,6 +403,17 @@ pub struct MemberView<'a> {
 }
 
 impl MemberView<'_> {
+    /// The recent reports of the other database members.
+    pub fn others(&self) -> impl Iterator<Item = &MemberReport> {
+        let databases = self.state.databases();
+        databases.filter_map(|(name, _)| self.recent(name))
+    }
+
+    /// How long a probe may fail before its server is stopped.
+    pub fn probe_limit(&self) -> Duration {
+        Duration::from_millis(self.state.settings.probe_limit_ms)
+    }
+
     /// Another member's report, unless it is older than a lease.
     pub fn recent(&self, member: &MemberName) -> Option<&MemberReport> {
         let seen = self.reports.get(member).filter(|_| member != self.me)?;

@@ -18,6 +18,7 @@ mod sites;
 mod slots;
 mod snapshots;
 mod status;
+mod status_reads;
 mod stored_formats;
 mod typed_events;
 mod upgrade;

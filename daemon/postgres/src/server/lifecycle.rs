@@ -7,6 +7,7 @@ use cluster_core::{Lsn, PostgresStatus};
 use nix::sys::signal::Signal;
 use tokio::time::{Instant, sleep};
 
+use super::activity::ProgressWatch;
 use super::processes;
 use crate::options::{ConfigInputs, Gate, MemberAddress, StopMode, Upstream};
 use crate::session::unsigned;
@@ -67,7 +68,8 @@ impl Postgres {
         self.wait_stopped(limit).await
     }
 
-    /// Stops the server within `budget`, escalating from fast to immediate shutdown to SIGKILL.
+    /// Stops the server, escalating from fast to immediate shutdown to SIGKILL within `budget` if it makes
+    /// no progress.
     pub async fn stop_budgeted(&self, budget: Duration) -> Result<StopMode, Error> {
         if self.stop(StopMode::Fast, budget.mul_f64(0.6)).await.is_ok() {
             return Ok(StopMode::Fast);
@@ -95,19 +97,21 @@ impl Postgres {
         Ok(self.supervisor().kill(reason).await?)
     }
 
+    /// Fails after `limit` without progress.
     pub(super) async fn wait_stopped(&self, limit: Duration) -> Result<(), Error> {
-        let begin = Instant::now();
+        let (begin, mut watch) = (Instant::now(), ProgressWatch::new(self, limit));
         loop {
-            match self.postmaster().process().await? {
+            let postmaster = match self.postmaster().process().await? {
                 ServerProcess::None => return Ok(()),
-                // The signal is repeated, because a walsender can block while it reports the first.
-                ServerProcess::Running { pid, .. } if begin.elapsed() > CONSUMER_PATIENCE => {
-                    let senders = processes::logical_senders(pid);
-                    senders.for_each(|sender| processes::signal(sender, Signal::SIGTERM));
-                }
-                ServerProcess::Running { .. } | ServerProcess::Ending { .. } => {}
+                ServerProcess::Running { pid, .. } => Some(pid),
+                ServerProcess::Ending { .. } => None,
+            };
+            // The signal is repeated, because a walsender can block while it reports the first.
+            if let Some(pid) = postmaster.filter(|_| begin.elapsed() > CONSUMER_PATIENCE) {
+                let senders = processes::logical_senders(pid);
+                senders.for_each(|sender| processes::signal(sender, Signal::SIGTERM));
             }
-            limits::check(begin, limit, "stopping")?;
+            watch.check(postmaster, "stopping")?;
             sleep(POLL_INTERVAL).await;
         }
     }

@@ -1,5 +1,6 @@
 //! Starts, stops, promotes and probes the PostgreSQL server.
 
+pub(crate) mod activity;
 pub(crate) mod checkpoints;
 pub(crate) mod lifecycle;
 pub(crate) mod priority;

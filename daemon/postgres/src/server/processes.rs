@@ -122,7 +122,7 @@ pub(crate) fn blocked_at(pid: i32) -> Option<u64> {
         }
         _ => false,
     };
-    is_blocked.then(|| status(pid)?.voluntary_ctxt_switches)?
+    is_blocked.then(|| sleep_count(pid))?
 }
 
 /// Sends a signal. A process that has exited meanwhile needs none.
@@ -263,7 +263,11 @@ pub(crate) fn startup(postmaster: i32) -> Option<Startup> {
 /// The startup process's PID, and how often it has slept (voluntary context switches).
 pub(crate) fn startup_sleep_count(postmaster: i32) -> Option<(i32, u64)> {
     let (pid, _) = auxiliary(postmaster, "startup")?;
-    Some((pid, status(pid)?.voluntary_ctxt_switches?))
+    Some((pid, sleep_count(pid)?))
+}
+
+pub(crate) fn sleep_count(pid: i32) -> Option<u64> {
+    status(pid)?.voluntary_ctxt_switches
 }
 
 #[cfg(test)]

@@ -18,6 +18,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 use tokio_postgres::error::SqlState;
 
+use super::activity::ProgressWatch;
 use super::{priority, processes};
 use crate::options::{ConfigInputs, Gate};
 use crate::session::{parse_timeline, unsigned};
@@ -62,6 +63,7 @@ struct SealedStandby {
 impl Postgres {
     /// Promotes a sealed standby (one detached from all WAL sources) onto `timeline`. The guard
     /// must hold an armed lease for `epoch`. `archived` is how far the previous primary has archived.
+    /// It fails after `limit` without progress.
     ///
     /// The server is closed to new clients first. On success, `standby.signal` has been recreated
     /// under the running primary, and the caller must call [`Postgres::end_standby_sessions`].
@@ -142,7 +144,7 @@ impl Postgres {
             return Ok(());
         }
         match self.sessions().end_client_sessions().await {
-            Err(error) if error.is_refusal() || error.is_disconnect() => {
+            Err(error) if error.is_refusal() || error.is_disconnect() || error.is_timeout() => {
                 self.postmaster().terminate_clients(usize::MAX).await
             }
             ended => ended.map(drop),
@@ -159,7 +161,9 @@ impl Postgres {
             ServerProcess::Ending { why } => return Err(Error::NotRunning { why }),
         };
         let row = match self.sessions().query_row(pid, sql::IS_SEALED).await {
-            Err(error) if error.is_refusal() => return self.require_sealed_without_sql().await,
+            Err(error) if error.is_refusal() || error.is_timeout() => {
+                return self.require_sealed_without_sql().await;
+            }
             row => row?,
         };
         if !row.get::<_, bool>("recovering") {
@@ -236,7 +240,7 @@ impl Postgres {
             durable_file::remove(&self.data().join("promote"))?;
             return Err(error.into());
         }
-        let begin = Instant::now();
+        let mut watch = ProgressWatch::new(self, limit);
         loop {
             let row = self.sessions().query_row(pid, sql::PROMOTED_ONTO).await;
             match row.map(|row| row.get::<_, Option<String>>(0)) {
@@ -264,7 +268,7 @@ impl Postgres {
                     sleep(POLL_WITHOUT_SQL).await;
                 }
             }
-            limits::check(begin, limit, "promoting")?;
+            watch.check(Some(pid), "waiting for progress of the promotion")?;
             sleep(POLL_INTERVAL).await;
         }
     }

@@ -224,7 +224,9 @@ fn obstacle(status: &LocalStatus) -> Option<String> {
         .jobs
         .iter()
         .any(|job| job.ended_unix_ms.is_none());
-    if own.health.membership.is_leaving || has_job || own.busy.is_some() {
+    let granted = status.state.granted();
+    let is_promoted = granted.is_some_and(|it| it.holder == status.me && it.fork.is_none());
+    if own.health.membership.is_leaving || has_job || is_promoted || own.busy.is_some() {
         return Some("its current operation".to_owned());
     }
     let open = status

@@ -5,6 +5,7 @@ use cluster_core::base::address::Address;
 use cluster_core::base::lease::BootTime;
 use cluster_core::features::endpoint::dsn::{Dsn, Target};
 use cluster_core::features::endpoint::state::setting::{AddressKind, Endpoint};
+use cluster_core::features::status::reads;
 
 use crate::features::status::topology;
 use crate::reconcile::local_status::LocalStatus;
@@ -63,6 +64,8 @@ impl DsnRole {
         let mut all = topology::members(status, now);
         let primary = topology::writable_primary(status, &all).map(|facts| facts.name);
         all.retain(|facts| self != DsnRole::Primary || Some(facts.name) == primary);
+        let settings = &status.state.settings;
+        all.retain(|facts| self != DsnRole::Replica || !reads::is_delayed(settings, facts.name));
         all.sort_by_key(|facts| (Some(facts.name) != primary, facts.name));
         all.iter()
             .filter_map(|facts| facts.member.addresses.postgres.parse().ok())

@@ -1,14 +1,14 @@
 //! Decides which of Patroni's health check endpoints return 200.
 //!
 //! Paths are matched by substring and in Patroni's order, because existing HAProxy configurations
-//! rely on both. The one deliberate difference is that the primary endpoints require more than
-//! holding the leader lock: a valid lease, an activated epoch and a recent response from
-//! PostgreSQL.
+//! rely on both. Unlike Patroni's, the checks fail whenever a new client would: the primary's need
+//! more than the leader lock, and the standbys' need reads to be right.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cluster_core::base::lease::BootTime;
+use cluster_core::features::status::reads::{self, Unfit};
 use cluster_core::features::status::server_state::ServerState;
 use cluster_core::{PostgresStatus, Tags};
 
@@ -36,8 +36,8 @@ pub struct Health {
     pub do_all_logins_fail: bool,
     /// This host may take the virtual IP address.
     pub is_vip_vacant: bool,
-    /// The operator has excluded this member from read traffic, or its data volume is full.
-    pub noloadbalance: bool,
+    /// Why this member must not serve reads as a standby.
+    pub read_obstacle: Option<Unfit>,
     /// Every commit waits for this standby.
     pub is_sync: bool,
     /// This standby takes part in quorum commit.
@@ -73,15 +73,16 @@ impl Health {
     /// Collects the inputs from the local status and the lease.
     pub fn of(local_status: &LocalStatus, lease: &dyn LeaseView) -> Health {
         let now = lease.now();
-        let is_responsive = local_status
-            .postgres_answered_at
-            .is_some_and(|at| now.since(at) < RESPONSE_MAX_AGE);
+        let is_responsive = local_status.responds(now, RESPONSE_MAX_AGE);
         let own = &local_status.own;
         let (is_standby, replayed, received) = match &own.postgres {
             PostgresStatus::Standby(standby) => (true, standby.replayed.0, standby.end_of_wal().0),
             _ => (false, 0, 0),
         };
         let sync = topology::sync_role(&local_status.state, &local_status.me, own.incarnation);
+        let is_role_current = local_status.with_view(now, |view| {
+            reads::is_sync_role_current(view, own, local_status.isolated_for(now))
+        });
         let tags = local_status
             .state
             .effective_tags(&local_status.me, &own.tags);
@@ -108,9 +109,9 @@ impl Health {
                 && is_alive(local_status, now)
                 && !crate::features::endpoint::status::is_other_pooler_ready(local_status, now),
             is_vip_vacant: crate::features::endpoint::status::is_vip_vacant(local_status, now),
-            noloadbalance: tags.noloadbalance || own.health.is_too_full_for_logins(),
-            is_sync: is_standby && sync == Role::SyncStandby,
-            is_quorum: is_standby && sync == Role::QuorumStandby,
+            read_obstacle: local_status.read_obstacle(&local_status.me, now),
+            is_sync: is_role_current && sync == Role::SyncStandby,
+            is_quorum: is_role_current && sync == Role::QuorumStandby,
             replayed,
             received,
             primary_lsn: topology::primary_flush(local_status).map_or(0, |lsn| lsn.0),
@@ -134,13 +135,15 @@ impl Health {
         if has("standby_leader") || has("standby-leader") {
             return self.is_standby_leader;
         }
-        let is_leader = self.serves_as_primary || self.is_standby_leader;
         if has("leader") {
-            return is_leader;
+            return self.serves_as_primary || self.is_standby_leader;
         }
         if has("master") || has("primary") || has("read-write") {
             return self.serves_as_primary;
         }
+        // As in Patroni, a leader ignores `noloadbalance`.
+        let is_leader = self.serves_as_primary
+            || self.is_standby_leader && matches!(self.read_obstacle, None | Some(Unfit::Excluded));
         let replica = || self.is_replica(query);
         let ok = if has("replica") {
             replica()
@@ -167,7 +170,7 @@ impl Health {
         let lag = query.first("lag").and_then(parse_bytes);
         self.is_running_replica
             && !self.is_standby_leader
-            && !self.noloadbalance
+            && self.read_obstacle.is_none()
             && !self.is_behind(self.replayed, lag)
             && query.first("replication_state").is_none_or(|wanted| {
                 self.replication_state.map(ServerState::as_str) == Some(wanted)

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use cluster_core::base::address::Address;
 use cluster_core::base::lease::BootTime;
+use cluster_core::features::failover::member::logins;
 use cluster_core::features::membership::reachability::is_reachable;
 use cluster_core::features::settings::pending::PendingRestart;
 use cluster_core::features::status::server_state::ServerState;
@@ -259,7 +260,7 @@ fn member_state(report: &MemberReport, role: Role) -> ServerState {
 }
 
 /// Returns the member that accepts writes: its epoch is granted and activated, and a fresh report
-/// shows it as a primary.
+/// shows it as a primary that lets clients in.
 pub fn writable_primary<'a, 'b>(
     local_status: &LocalStatus,
     members: &'b [MemberFacts<'a>],
@@ -271,10 +272,10 @@ pub fn writable_primary<'a, 'b>(
     members.iter().find(|facts| {
         *facts.name == epoch_state.holder
             && facts.is_fresh
-            && matches!(
-                facts.report.map(|r| &r.postgres),
-                Some(PostgresStatus::Primary(_))
-            )
+            && facts.report.is_some_and(|it| {
+                matches!(it.postgres, PostgresStatus::Primary(_))
+                    && logins::failure(&it.postgres, &it.health).is_none()
+            })
     })
 }
 

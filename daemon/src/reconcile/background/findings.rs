@@ -116,6 +116,7 @@ impl Findings {
         failover.data_volume = inner.probes.data.probe();
         failover.wal_volume = inner.probes.wal().probe();
         failover.commit = inner.probes.commit.probe();
+        failover.computed_age_ms = inner.probes.computed_age_ms();
         failover.reads_archive =
             health.backups.reads_repository || health.backups.has_restore_command;
         health.settings.effect = Some(Box::new(inner.settings_effect.clone()));

@@ -18,6 +18,7 @@ pub(crate) struct Probes {
     pub separate_wal: Option<ProbeHistory>,
     pub commit: ProbeHistory,
     flushed: Lsn,
+    computed_at: Option<BootTime>,
 }
 
 impl Probes {
@@ -34,6 +35,16 @@ impl Probes {
         };
         volume.progress_at = Some(now());
         self.commit.progress_at = Some(now());
+    }
+
+    pub fn note_load(&mut self, is_late: bool, has_computed: bool) {
+        self.computed_at = has_computed
+            .then(now)
+            .or(self.computed_at.filter(|_| is_late));
+    }
+
+    pub fn computed_age_ms(&self) -> Option<u64> {
+        self.computed_at.map(|at| millis(now().since(at)))
     }
 
     pub fn note_flushed(&mut self, flushed: Lsn) {

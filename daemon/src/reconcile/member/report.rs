@@ -114,6 +114,8 @@ impl MemberLoop {
                     times.lease,
                 ));
         }
+        health.failover.is_advancing =
+            (self.executor.as_ref()).is_some_and(|it| it.postgres.is_advancing());
         health.failover.is_restarting =
             observation.set.armed.is_some() && self.lease.first_renewal().is_none();
         let mut report = MemberReport {

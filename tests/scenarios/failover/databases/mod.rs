@@ -2,6 +2,7 @@
 
 mod defaults;
 mod logins;
+mod new_clients;
 mod recovery;
 mod refusals;
 mod schema_changes;

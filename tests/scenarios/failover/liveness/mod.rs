@@ -3,6 +3,7 @@
 mod deadlines;
 mod pause;
 mod rollback;
+mod slow_promotion;
 
 use anyhow::{Result, ensure};
 use cluster_tests::{Cluster, WAIT_TIMEOUT, wait_until};

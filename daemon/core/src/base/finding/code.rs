@@ -95,6 +95,7 @@ codes! {
     RepeatedCrashes [Advisory Notifies Public] "PostgreSQL on {} keeps crashing",
     PostgresVersion [Advisory] "{} runs an older minor version of PostgreSQL",
     UndoBinaries [Advisory] "{} lacks the PostgreSQL version that `upgrade undo` needs",
+    Logins [] "New sessions fail on {}",
     CommitProbe [] "{} cannot commit",
     Checkpoints [Public] "{} does not complete checkpoints",
     SqlAccess [] "clusterd cannot query PostgreSQL on {}",

@@ -30,7 +30,7 @@ pub fn promotion_blockers(
     let is_paused =
         matches!(view.postgres, PostgresStatus::Standby(standby) if standby.has_low_parameter);
     let missing = health.failover.missing_volume.iter();
-    let storage = promotion_obstacle(view).map(|cause| format!("has a storage problem: {cause}"));
+    let storage = promotion_obstacle(view).map(|cause| format!("has a problem: {cause}"));
     let conditions = [
         retries.not_promotable(view.now),
         was_refused.then_some("was refused by pre_promote recently"),

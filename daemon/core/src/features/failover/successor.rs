@@ -14,7 +14,7 @@ const MIN_FREE_BYTES: u64 = 64 << 20;
 pub(crate) enum Fault<'a> {
     /// It has not renewed its lease, so it is about to be suspended.
     Silent,
-    /// Its server, which has this status, hangs or cannot write.
+    /// Its server, which has this status, hangs, cannot write or fails its logins.
     Server(&'a PostgresStatus),
     /// No synchronous standby can stream from it.
     Replication,
@@ -85,10 +85,15 @@ pub(super) fn unwritable_volume(health: &Health) -> Option<&'static str> {
 }
 
 /// Why a member's storage is unfit for a primary, if it is.
-pub(super) fn impairment(health: &Health) -> Option<&'static str> {
+pub(super) fn storage_fault(health: &Health) -> Option<&'static str> {
     let is_full = health
         .failover
         .free_bytes
         .is_some_and(|free| free < MIN_FREE_BYTES);
     unwritable_volume(health).or(is_full.then_some("its data volume is full"))
+}
+
+/// Why a member's host is unfit for a primary, if it is.
+pub(super) fn impairment(health: &Health) -> Option<&'static str> {
+    storage_fault(health).or(health.failover.login_failure.map(|_| "new sessions fail"))
 }

@@ -8,6 +8,7 @@ pub mod host;
 pub mod job_findings;
 pub mod jobs;
 mod member_findings;
+pub mod reads;
 pub mod report;
 pub mod server_state;
 pub mod summary;

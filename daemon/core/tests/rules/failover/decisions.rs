@@ -796,3 +796,53 @@ fn lone_restarted_primary_keeps_k_and_waits_to_accept_clients() {
     fixture.sync().standbys.push(b);
     fixture.proposes(&rule(3, 2, 1, &["b"]), "standby-joins-rule");
 }
+
+/// The standby cannot connect to the new primary, although both are in contact with the leader.
+#[test]
+fn standbys_get_their_time_to_attach_after_a_slow_promotion_or_a_blip() {
+    let mut fixture = Fixture::new();
+    fixture
+        .state
+        .latest_epoch
+        .as_mut()
+        .expect("an epoch")
+        .is_activated = false;
+    fixture.sync().proven = None;
+    for standby in ["b", "c"] {
+        fixture
+            .late(standby, 7000)
+            .standby_mut(standby)
+            .is_connected = false;
+        let PostgresStatus::Standby(own) = &mut fixture.report(standby).postgres else {
+            panic!("{standby} is not a standby");
+        };
+        (own.receiver, own.unattached_for_ms) = (None, Some(7000));
+        own.follows = Some(Follows {
+            member: name("a"),
+            epoch: Epoch(1),
+        });
+    }
+    let code = |grant_seconds, since_seconds| {
+        fixture.with_view(&[], |view| {
+            let view = ClusterView {
+                leading_for: Duration::from_secs(1000),
+                grant_age: Some(Duration::from_secs(grant_seconds)),
+                promoted_for: Duration::from_secs(7),
+                renewing_for: Duration::from_secs(since_seconds),
+                ..view.clone()
+            };
+            decide_cluster(&view).reason().code()
+        })
+    };
+    assert_eq!(code(7, 7), "replication-lost");
+    assert_eq!(
+        code(600, 600),
+        "replication-lost",
+        "it does not open without them yet"
+    );
+    assert_ne!(
+        code(7, 1),
+        "replication-lost",
+        "the lease was interrupted too"
+    );
+}

@@ -51,10 +51,7 @@ fn current_topology(local_status: &LocalStatus, lease: &dyn LeaseView) -> v1::To
                 role: wire_role(facts.role).into(),
                 state: facts.state.as_str().to_owned(),
                 replay_lag_bytes: facts.replay_lag(),
-                noloadbalance: facts.report.is_some_and(|report| {
-                    let tags = local_status.state.effective_tags(facts.name, &report.tags);
-                    tags.noloadbalance
-                }),
+                noloadbalance: local_status.read_obstacle(facts.name, now).is_some(),
             })
         })
         .collect();

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use cluster_core::base::lease::BootTime;
 use cluster_core::features::endpoint::state::setting::AddressKind;
+use cluster_core::features::status::reads::Unfit;
 use cluster_core::features::status::server_state::ServerState;
 use cluster_core::{Epoch, PostgresStatus};
 use cluster_pooler::services::NO_CLAIM;
@@ -124,7 +125,9 @@ impl Claims {
                 | PostgresStatus::Unresponsive { .. }
                 | PostgresStatus::Unknown { .. }
         );
-        if !may_be_standby || health.noloadbalance || facts.is_leaving || is_isolated(status, now) {
+        // A standby that is only late keeps the address for a while.
+        let is_unfit = !matches!(health.read_obstacle, None | Some(Unfit::NoStandby));
+        if !may_be_standby || is_unfit || facts.is_leaving {
             self.replicating_at = None;
             return false;
         }

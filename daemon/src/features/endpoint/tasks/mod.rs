@@ -199,9 +199,9 @@ impl EndpointTasks {
 }
 
 /// Whether this member has lost touch with the cluster for longer than a blip, so that it gives up its
-/// clients. `merged_at` begins at the daemon's start.
+/// clients.
 fn is_isolated(status: &LocalStatus, now: BootTime) -> bool {
-    now.since(status.merged_at).max(status.without_quorum()) > status.times.lost_after()
+    status.isolated_for(now) > status.times.lost_after()
 }
 
 fn source(status: &LocalStatus, now: BootTime, is_current: bool) -> Source {

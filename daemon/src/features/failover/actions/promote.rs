@@ -33,8 +33,8 @@ const ACTIVATION_WAIT: Duration = Duration::from_millis(150);
 /// Delay before retrying a failed `[bootstrap]` step, which an operator has to fix.
 const BOOTSTRAP_RETRY_DELAY: Duration = Duration::from_secs(5);
 
-/// A promotion that takes longer is aborted, and its epoch stays used.
-const PROMOTE_TIMEOUT: Duration = Duration::from_secs(30);
+/// A promotion that makes no progress for this long is aborted, and its epoch stays used.
+const PROMOTION_STALL_LIMIT: Duration = Duration::from_secs(30);
 
 impl ActionExecutor {
     /// The order is essential: mark the epoch as used on disk, arm the guard, and only then
@@ -106,7 +106,7 @@ impl ActionExecutor {
         let archived = archived.max();
         match self
             .postgres
-            .promote(epoch, timeline, archived, PROMOTE_TIMEOUT)
+            .promote(epoch, timeline, archived, PROMOTION_STALL_LIMIT)
             .await
         {
             Ok(promotion) if promotion.fork == start => {

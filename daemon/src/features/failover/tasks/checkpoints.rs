@@ -10,8 +10,8 @@ use tokio::time::{Instant, sleep};
 use crate::reconcile::background::BackgroundTasks;
 use crate::sys::timers::interval;
 
-/// Timeout for the first checkpoint of an epoch, which competes with other work.
-const CHECKPOINT_LIMIT: Duration = Duration::from_secs(300);
+/// Timeout for the first checkpoint of an epoch. A retry would wait for it, and then for another.
+const CHECKPOINT_LIMIT: Duration = Duration::from_secs(24 * 3600);
 /// Delay before a new primary's first checkpoint. Clients reconnect within this time, and it is
 /// short because a member that needs a rewind waits for the checkpoint.
 const FIRST_CHECKPOINT_DELAY: Duration = Duration::from_secs(1);

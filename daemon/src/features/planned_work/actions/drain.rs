@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use cluster_core::{Lsn, MemberName, RequestId};
 use cluster_host::clock::millis;
+use cluster_postgres::Error::{Sql, SqlTimedOut};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::reconcile::actions::{ActionContext, ActionExecutor, ActionOutcome, Error, failed_to};
 
-/// Timeout for the checkpoint before a switchover.
-pub(crate) const CHECKPOINT_LIMIT: Duration = Duration::from_secs(25);
+/// How long a switchover waits for its checkpoint. With the drain, this fits the leader's limit.
+pub(crate) const CHECKPOINT_LIMIT: Duration = Duration::from_secs(20);
 /// Timeout for the target to catch up once clients are rejected.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Polling interval while clients are rejected.
@@ -34,7 +35,7 @@ impl ActionExecutor {
         match context.cancellable(checkpoint).await? {
             // The checkpoint only shortens this member's recovery, and a switchover is the remedy
             // for a primary that cannot write a file.
-            Err(error @ cluster_postgres::Error::Sql { .. }) => {
+            Err(error @ (Sql { .. } | SqlTimedOut { .. })) => {
                 let error = error.server_message();
                 tracing::warn!(error, "could not run a checkpoint before the switchover");
             }

@@ -13,8 +13,8 @@ use crate::reconcile::actions::{ActionExecutor, ActionOutcome, Error, failed_to}
 const LONG_CHECKPOINT: Duration = Duration::from_secs(1);
 /// Timeout for the checkpoint before the shutdown. Clients are served meanwhile.
 const CHECKPOINT_LIMIT: Duration = Duration::from_secs(240);
-/// Timeout for the shutdown, which waits for the archiver and all WAL senders. After it the server
-/// is killed.
+/// The server is killed if its shutdown makes no progress for this long, for example because it waits
+/// for the archiver or a WAL sender.
 const STOP_LIMIT: Duration = Duration::from_secs(30);
 
 impl ActionExecutor {

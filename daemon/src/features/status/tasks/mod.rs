@@ -2,5 +2,6 @@
 
 mod layout;
 pub mod links;
+mod logins;
 pub mod readiness;
 mod sql_access;

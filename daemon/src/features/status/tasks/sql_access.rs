@@ -1,5 +1,5 @@
-//! Probes that use SQL: a local commit on the primary, and the checks `sql-access` and
-//! `connection-slots`.
+//! Probes that use the daemon's open sessions: a local commit on the primary, and the check
+//! `sql-access`.
 
 use std::time::Duration;
 
@@ -15,8 +15,6 @@ use crate::sys::timers::interval;
 
 /// How long a commit is waited for after the previous one timed out.
 const SLOW_COMMIT_LIMIT: Duration = Duration::from_secs(60);
-
-const CONNECTIONS_INTERVAL: Duration = Duration::from_secs(5);
 
 const ON_PRIMARY: &str =
     "remove the cause in PostgreSQL; the primary keeps running because a failover would not help";
@@ -111,33 +109,34 @@ impl BackgroundTasks {
         }
     }
 
+    /// Notes when a server that is late is computing, for example in the deadlock checks of a long
+    /// lock queue.
+    pub(crate) async fn watch_late_server(self) {
+        let (mut tick, mut earlier) = (interval(PROBE_INTERVAL), None);
+        loop {
+            tick.tick().await;
+            let commit = self.findings.lock().probes.commit.probe();
+            let is_late = commit.is_some_and(|it| it.last_ok_age_ms > millis(PROBE_STUCK_AFTER))
+                || matches!(
+                    *self.postgres_status.borrow(),
+                    PostgresStatus::Unresponsive { .. }
+                );
+            let activity = match is_late {
+                true => self.postgres.postmaster().activity().await,
+                false => None,
+            };
+            let mut samples = activity.iter().zip(&earlier);
+            let has_computed = samples.any(|(now, earlier)| now.has_computed(earlier));
+            self.findings.lock().probes.note_load(is_late, has_computed);
+            earlier = activity;
+        }
+    }
+
     fn reset_commit_probe(&self) {
         self.findings.lock().probes.commit = ProbeHistory::default();
     }
 
-    /// The daemon's own sessions stay open, so they do not notice that new ones are refused.
-    pub(crate) async fn check_connection_slots(self) {
-        let mut tick = interval(CONNECTIONS_INTERVAL);
-        loop {
-            tick.tick().await;
-            if !self.can_run_sql() {
-                self.findings.forget_check(Code::ConnectionSlots);
-                continue;
-            }
-            // `sql-access` reports an error.
-            if let Ok(used) = self.postgres.sessions().exhausting_connections().await {
-                let result = used.map(|used| {
-                    CheckResult::failed(
-                        format!("{used} connections leave no slot for an ordinary role"),
-                        "end idle sessions, use the endpoint, or raise `parameters.max_connections`",
-                    )
-                });
-                self.findings.set_check(Code::ConnectionSlots, result);
-            }
-        }
-    }
-
-    fn can_run_sql(&self) -> bool {
+    pub(super) fn can_run_sql(&self) -> bool {
         let is_up = matches!(
             *self.postgres_status.borrow(),
             PostgresStatus::Primary(_) | PostgresStatus::Standby(_)

@@ -29,7 +29,9 @@ pub fn promotion_stalled(view: &ClusterView) -> Verdict {
         return Verdict::Pass;
     };
     let age = view.grant_age.unwrap_or(view.leading_for);
-    if view.state.pause.is_some() || age < deadline(view, epoch_state, report) {
+    // Another member would have the same work to do.
+    let is_advancing = report.health.failover.is_advancing;
+    if view.state.pause.is_some() || is_advancing || age < deadline(view, epoch_state, report) {
         return Verdict::Pass;
     }
     let all = collect_seals(view, epoch_state.epoch);

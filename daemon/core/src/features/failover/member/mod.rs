@@ -3,6 +3,7 @@
 pub mod archived_wal;
 pub mod fencing;
 pub(crate) mod holder;
+pub mod logins;
 pub mod quarantine;
 pub mod seal;
 pub(crate) mod stall;

@@ -76,7 +76,7 @@ pub fn seal(view: &MemberView, target: Epoch) -> MemberVerdict {
         }
         PostgresStatus::Stopping => idle(Reason::Stopping),
         PostgresStatus::Unresponsive { for_ms, .. } => {
-            crate::cluster::action::unresponsive(std::time::Duration::from_millis(*for_ms))
+            crate::cluster::action::unresponsive(super::stall::idle_part(view, *for_ms))
         }
         PostgresStatus::Unknown { why } => idle(Reason::StatusUnknown(why.clone())),
         PostgresStatus::Empty => idle(Reason::NothingToSeal(

@@ -13,11 +13,7 @@ const LONGEST_STALL: Duration = Duration::from_secs(300);
 pub(crate) fn is_disturbed(view: &MemberView) -> bool {
     let is_out_of_touch =
         view.set.armed.is_some() && view.now.since(view.holder.renewed_at) > view.times.lease / 2;
-    let others = view
-        .state
-        .databases()
-        .filter_map(|(name, _)| view.recent(name));
-    is_out_of_touch || others.filter_map(is_stalled).min() == Some(true)
+    is_out_of_touch || view.others().filter_map(is_stalled).min() == Some(true)
 }
 
 /// `None` for a server that does not run.
@@ -45,4 +41,12 @@ pub(crate) fn own_part(view: &MemberView, for_ms: u64) -> Duration {
         lasted if lasted < LONGEST_STALL => lasted.min(view.undisturbed_for),
         lasted => lasted,
     }
+}
+
+/// The part of that in which the server was not computing either. The clients of a busy server would
+/// bring their work to its successor.
+pub(crate) fn idle_part(view: &MemberView, for_ms: u64) -> Duration {
+    let computed = view.health.failover.computed_age_ms;
+    let computed = computed.filter(|_| Duration::from_millis(for_ms) < LONGEST_STALL);
+    own_part(view, for_ms).min(computed.map_or(Duration::MAX, Duration::from_millis))
 }

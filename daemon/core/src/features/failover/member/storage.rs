@@ -5,7 +5,8 @@
 
 use std::time::Duration;
 
-use super::stall::own_part;
+use super::logins;
+use super::stall::{idle_part, own_part};
 use crate::base::PostgresStatus;
 use crate::base::member::Probe;
 use crate::cluster::action::UNRESPONSIVE_LIMIT;
@@ -16,6 +17,9 @@ use crate::features::failover::successor::{self, Fault, impairment, unwritable_v
 /// Other writes excuse a probe for at most this many times `probe_limit`, because a device or a server
 /// can also hang in part.
 const PROGRESS_FACTOR: u32 = 12;
+
+/// The part of a delay that counts against the server.
+type Part = fn(&MemberView, u64) -> Duration;
 
 /// A write probe that has not succeeded within `probe_limit`.
 #[derive(Clone, Copy, Debug)]
@@ -48,25 +52,34 @@ pub(crate) fn cannot_write(view: &MemberView) -> Option<WriteFailure> {
     ) {
         return None;
     }
+    let health = &view.health.failover;
     let probes = [
-        ("the data volume", view.health.failover.data_volume),
-        ("the WAL volume", view.health.failover.wal_volume),
-        ("a local commit", view.health.failover.commit),
+        ("the data volume", health.data_volume, own_part as Part),
+        ("the WAL volume", health.wal_volume, own_part),
+        ("a local commit", health.commit, idle_part),
     ];
-    let failure = probes.into_iter().find_map(|(probe_name, probe)| {
+    let failure = probes.into_iter().find_map(|(probe_name, probe, part)| {
         let probe = probe?;
         let for_ms = probe.last_ok_age_ms;
-        let is_late = own_part(view, for_ms) > probe_limit(view);
+        // Load explains a delay, but not an error.
+        let part = if probe.has_failed { own_part } else { part };
+        let is_late = part(view, for_ms) > view.probe_limit();
         (is_late && is_failing(&probe) && !is_only_slow(view, &probe))
             .then_some(WriteFailure { probe_name, for_ms })
     });
-    failure.filter(|failure| new_epoch_helps(view, failure.for_ms))
+    let login = || {
+        let (probe_name, for_ms) = ("a new login", logins::lasting(view)?.for_ms);
+        has_successor(view).then_some(WriteFailure { probe_name, for_ms })
+    };
+    failure
+        .filter(|failure| new_epoch_helps(view, failure.for_ms))
+        .or_else(login)
 }
 
 /// Whether a primary that has not answered the daemon for `for_ms` steps down. It does not while it
-/// commits, or while its storage is the cause.
+/// commits or computes, or while its storage is the cause.
 pub(super) fn hangs(view: &MemberView, for_ms: u64) -> bool {
-    let lasted = own_part(view, for_ms);
+    let lasted = idle_part(view, for_ms);
     let is_slow = |probe: Probe| {
         is_only_slow(view, &probe) || !is_failing(&probe) && lasted < longest_wait(view)
     };
@@ -75,15 +88,11 @@ pub(super) fn hangs(view: &MemberView, for_ms: u64) -> bool {
         && new_epoch_helps(view, for_ms)
 }
 
-fn probe_limit(view: &MemberView) -> Duration {
-    Duration::from_millis(view.state.settings.probe_limit_ms)
-}
-
 fn longest_wait(view: &MemberView) -> Duration {
-    probe_limit(view).saturating_mul(PROGRESS_FACTOR)
+    view.probe_limit().saturating_mul(PROGRESS_FACTOR)
 }
 
-/// Why this member's storage rules out its promotion. It does not if the cluster needs a primary and has
+/// Why this member's storage or logins rule out its promotion. It does not if the cluster needs a primary and has
 /// no better one: the administrator must be able to drop what fills the volumes.
 pub fn promotion_obstacle(view: &MemberView) -> Option<&'static str> {
     let obstacle = impairment(view.health)?;
@@ -106,19 +115,16 @@ fn is_only_slow(view: &MemberView, probe: &Probe) -> bool {
 
 /// The reports of the other members that may be promoted and whose storage works.
 pub(super) fn better_off<'a>(view: &'a MemberView) -> impl Iterator<Item = &'a MemberReport> {
-    others(view)
+    view.others()
         .filter(|it| successor::may_be_promoted(view.state, it) && impairment(&it.health).is_none())
 }
 
-fn others<'a>(view: &'a MemberView) -> impl Iterator<Item = &'a MemberReport> {
-    view.state
-        .databases()
-        .filter_map(|(name, _)| view.recent(name))
+fn has_successor(view: &MemberView) -> bool {
+    successor::is_better_off(view.state, view.others(), Fault::Server(view.postgres))
 }
 
 /// Without a successor, a restart is the last resort against a hang. It cannot repair a volume.
 fn new_epoch_helps(view: &MemberView, for_ms: u64) -> bool {
     let may_restart = view.state.pause.is_none() && unwritable_volume(view.health).is_none();
-    successor::is_better_off(view.state, others(view), Fault::Server(view.postgres))
-        || may_restart && own_part(view, for_ms) >= longest_wait(view)
+    has_successor(view) || may_restart && own_part(view, for_ms) >= longest_wait(view)
 }

@@ -18,6 +18,15 @@ pub struct FailoverHealth {
     pub wal_volume: Option<Probe>,
     /// A local commit (primary only).
     pub commit: Option<Probe>,
+    /// Set while new sessions fail in every database, for a reason that may lie with this host.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub login_failure: Option<LoginFailure>,
+    /// While the server is late: milliseconds since its processes were last seen computing.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub computed_age_ms: Option<u64>,
+    /// Whether a slow promotion or shutdown has recently made progress.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_advancing: bool,
     /// Free bytes on the data volume.
     pub free_bytes: Option<u64>,
     /// Set while its data is incomplete.
@@ -44,4 +53,25 @@ pub struct FailoverHealth {
     /// The longest Raft election with the timers this daemon runs with, in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub raft_election_ms: Option<u64>,
+}
+
+/// Consecutive logins that one postmaster has failed. The check `logins` has the error.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LoginFailure {
+    /// When the postmaster started, unless it has never answered.
+    pub started_unix_ms: Option<u64>,
+    /// The time from the first failure to the latest.
+    pub for_ms: u64,
+    /// Whether the previous postmaster failed them too.
+    pub survived_restart: bool,
+}
+
+impl LoginFailure {
+    /// Whether it can concern the postmaster with this start time, which has only seconds without SQL.
+    pub fn is_of(&self, started_unix_ms: Option<u64>) -> bool {
+        match (self.started_unix_ms, started_unix_ms) {
+            (Some(own), Some(other)) => own.abs_diff(other) < 2000,
+            (_, other) => other.is_none(),
+        }
+    }
 }

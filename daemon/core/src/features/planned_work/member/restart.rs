@@ -21,8 +21,8 @@ use crate::features::settings::pending::format_pending;
 /// The name of [`Action::StartPrimary`] while it runs.
 pub const STARTING_PRIMARY: &str = "start as the primary";
 
-/// How long the leader waits for the checkpoint and clean shutdown of a planned restart. Clients are
-/// served during the checkpoint.
+/// How long the leader waits for the checkpoint and clean shutdown of a planned restart, unless the
+/// shutdown makes progress. Clients are served during the checkpoint.
 const SHUTDOWN_LIMIT: Duration = Duration::from_secs(600);
 
 /// The primary's part of a planned restart: a clean shutdown, whether or not values are lowered.
@@ -58,7 +58,9 @@ pub fn stops(view: &ClusterView, request: &Request) -> bool {
         return false;
     };
     let age = view.request_ages.get(&request.id);
-    age.is_none_or(|age| *age < SHUTDOWN_LIMIT)
+    let report = view.fresh(&epoch_state.holder);
+    let is_advancing = report.is_some_and(|it| it.health.failover.is_advancing);
+    (is_advancing || age.is_none_or(|age| *age < SHUTDOWN_LIMIT))
         && restarts(request, &epoch_state.holder)
         && !view.state.granted_since(request.index)
 }

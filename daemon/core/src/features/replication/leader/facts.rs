@@ -14,7 +14,7 @@ use crate::features::failover::successor::{self, Fault};
 use crate::features::planned_work::state::request::RequestKind;
 use crate::features::replication::state::sync_standbys::SyncReport;
 
-/// How long standbys get to connect after a grant before the sync quorum is reduced.
+/// How long standbys get to connect after a promotion before the sync quorum is reduced.
 pub(super) const ATTACH_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A standby without a report for this long is unreachable, as (renewal intervals, minimum). It is
@@ -133,7 +133,11 @@ fn misses_activation(view: &ClusterView, standby: &StandbyFacts) -> bool {
     let deadline = view.times.lease * if is_pointless { 1 } else { 3 };
     view.state.settings.mode == Mode::Sync
         && !epoch_state.is_activated
-        && view.grant_age.unwrap_or(view.leading_for) >= deadline.max(ATTACH_TIMEOUT)
+        && view
+            .grant_age
+            .unwrap_or(view.leading_for)
+            .min(view.promoted_for)
+            >= deadline.max(ATTACH_TIMEOUT)
         && standby
             .late_for
             .map_or(!standby.is_connected, |late| late >= STALLED_AFTER)

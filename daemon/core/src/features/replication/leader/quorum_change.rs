@@ -165,7 +165,10 @@ fn change_quorum(
     }
     let is_only_late =
         |(name, _): &(MemberName, String)| facts.get(name).is_some_and(StandbyFacts::is_only_late);
-    if settled_for(view, seen).is_zero() && change.leaving.iter().any(is_only_late) {
+    if seen.latest_epoch.is_activated
+        && settled_for(view, seen).is_zero()
+        && change.leaving.iter().any(is_only_late)
+    {
         return Verdict::Pass;
     }
     // One change at a time, except that a removal may supersede a proposal that cannot be
@@ -206,7 +209,7 @@ fn while_standbys_attach(
         standby.priority > 0 && standby.cannot_acknowledge.is_none() && !standby.acknowledges()
     };
     let mut expected = facts.values().filter(may_connect);
-    let age = view.grant_age?;
+    let age = view.grant_age?.min(view.promoted_for);
     if age < ATTACH_TIMEOUT {
         return expected
             .any(|standby| standby.reachability != Reachability::Unreachable)
@@ -220,7 +223,7 @@ fn while_standbys_attach(
     }
     // A pause prevents failover.
     Some(
-        if age < view.times.lease * 2 || view.state.pause.is_some() {
+        if age.min(settled_for(view, seen)) < view.times.lease * 2 || view.state.pause.is_some() {
             Verdict::Pass
         } else {
             replication_lost(seen, age)
@@ -263,7 +266,8 @@ fn primary_isolated(view: &ClusterView, seen: &PrimaryView, lasted: Duration) ->
 /// the server, replication gets one lease to recover, because TCP retransmits with a backoff.
 fn settled_for(view: &ClusterView, seen: &PrimaryView) -> Duration {
     if !seen.latest_epoch.is_activated {
-        return Duration::MAX;
+        // The limits before the activation include that lease.
+        return view.renewing_for;
     }
     view.renewing_for.saturating_sub(view.times.lease)
 }

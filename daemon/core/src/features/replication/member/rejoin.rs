@@ -12,7 +12,7 @@ use crate::base::{EpochState, Lsn, MemberName, PostgresStatus, TimelineId};
 use crate::cluster::action::{Action, MemberVerdict, WalFrom, act, idle};
 use crate::cluster::reason::Reason;
 use crate::cluster::view::{ConfiguredUpstream, Marker, MemberView};
-use crate::features::failover::member::seal;
+use crate::features::failover::member::{logins, seal, stall};
 use crate::features::planned_work::member::requests;
 use crate::features::replication::{cloning, overwrite};
 use crate::features::restore;
@@ -69,9 +69,9 @@ fn next_step(view: &MemberView, epoch_state: &EpochState) -> MemberVerdict {
         }
         PostgresStatus::Starting { .. } => idle(Reason::Starting),
         PostgresStatus::Stopping => idle(Reason::Stopping),
-        PostgresStatus::Unresponsive { for_ms, .. } => crate::cluster::action::unresponsive(
-            crate::features::failover::member::stall::own_part(view, *for_ms),
-        ),
+        PostgresStatus::Unresponsive { for_ms, .. } => {
+            crate::cluster::action::unresponsive(stall::idle_part(view, *for_ms))
+        }
         PostgresStatus::Unknown { why } => idle(Reason::StatusUnknown(why.clone())),
         PostgresStatus::Primary(_) => act(
             Action::Fence {
@@ -134,7 +134,9 @@ fn running(view: &MemberView, epoch_state: &EpochState, standby: &Standby) -> Me
             Reason::ParameterTooLow,
         );
     }
-    if is_attached && let Some(verdict) = requests::load_slots(view) {
+    if is_attached
+        && let Some(verdict) = requests::load_slots(view).or_else(|| logins::restart_standby(view))
+    {
         return verdict;
     }
     if is_attached {

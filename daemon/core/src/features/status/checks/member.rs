@@ -149,6 +149,10 @@ fn postgres(view: &ClusterView, report: &MemberReport) -> Outcome {
         PostgresStatus::Unknown { why: cause } => format!("is in an unknown state: {cause}"),
     };
     let message = format!("PostgreSQL {state}");
+    if report.health.failover.is_advancing {
+        let remedy = "wait for its promotion or shutdown, which makes progress";
+        return Outcome::Warning(problem(message, remedy));
+    }
     match &report.busy {
         Some(busy) => Outcome::Warning(problem(
             message,

@@ -1,0 +1,113 @@
+//! A server is judged by what a new client gets, although the daemon's open sessions keep working.
+
+use std::fs;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, holds_for};
+
+use super::{Session, others, wait_status};
+use crate::hosts::eventually;
+
+/// Deletes the files in `/dev/shm` that this member's server has mapped, as logind's `RemoveIPC` does.
+fn remove_shared_memory(cluster: &Cluster, member: usize) -> Result<()> {
+    let pid = cluster.members[member].postmaster_pid()?;
+    let maps = fs::read_to_string(format!("/proc/{pid}/maps"))?;
+    let mut files: Vec<&str> = maps.split_whitespace().collect();
+    files.retain(|path| path.starts_with("/dev/shm/PostgreSQL."));
+    ensure!(!files.is_empty(), "no shared memory files");
+    for file in files {
+        fs::remove_file(format!("/proc/{pid}/root{file}"))?;
+    }
+    ensure!(
+        cluster.sql(member, "SELECT 1").is_err(),
+        "logins still work"
+    );
+    Ok(())
+}
+
+fn wait_check(cluster: &Cluster, member: usize, path: &str, status: u16) -> Result<()> {
+    eventually(&format!("{path} returns {status}"), || {
+        ensure!(cluster.get(member, path)?.status == status);
+        Ok(())
+    })
+}
+
+#[test]
+fn servers_that_fail_every_login_are_replaced_or_restarted() -> Result<()> {
+    let cluster = ClusterBuilder::new("no-shm").mode("sync").start()?;
+    let old = cluster.wait_synchronous(1, 2, WAIT_TIMEOUT)?;
+    remove_shared_memory(&cluster, old)?;
+    let new = cluster.wait_other_primary(old, WAIT_TIMEOUT)?;
+    cluster.sql(new, "CREATE TABLE t ()")?;
+    cluster.wait_replicating(2 * WAIT_TIMEOUT)?;
+    cluster.wait_healthy()?;
+
+    for member in 0..3 {
+        remove_shared_memory(&cluster, member)?;
+    }
+    wait_check(&cluster, new, "/primary", 503)?;
+    wait_status(&cluster, "could not open shared memory segment", true)?;
+    let last = cluster.wait_other_primary(new, 2 * WAIT_TIMEOUT)?;
+    cluster.sql(last, "DROP TABLE t")?;
+    cluster.wait_replicating(2 * WAIT_TIMEOUT)?;
+    cluster.finish()
+}
+
+/// The damage is the same on every member, as after the update of an extension's package.
+#[test]
+fn a_broken_maintenance_database_stops_no_other() -> Result<()> {
+    let mut cluster = ClusterBuilder::new("broken-db").mode("sync").start()?;
+    let old = cluster.wait_synchronous(1, 2, WAIT_TIMEOUT)?;
+    cluster.sql(old, "CREATE DATABASE shop")?;
+    let shop = Session::open(&cluster, old, "shop")?;
+    super::wait_replayed(&cluster, &shop)?;
+    let path =
+        "SELECT 'base/' || oid || '/pg_filenode.map' FROM pg_database WHERE datname = 'postgres'";
+    let path = shop.run(&cluster, path)?.concat();
+    let move_all = |cluster: &Cluster, from: &str, to: &str| {
+        let mut directories = cluster.members.iter().map(|it| it.data_dir());
+        directories.try_for_each(|it| fs::rename(it.join(from), it.join(to)))
+    };
+    move_all(&cluster, &path, "hidden")?;
+    wait_status(&cluster, "sessions in the database postgres fail", true)?;
+    holds_for("the primary commits", Duration::from_secs(8), || {
+        let committed = shop.run(&cluster, "SELECT txid_current()");
+        committed.map(drop).map_err(|error| error.to_string())
+    })?;
+
+    for member in others(old) {
+        cluster.members[member].kill_host()?;
+        cluster.members[member].start()?;
+        wait_check(&cluster, member, "/quorum", 200)?;
+    }
+    cluster.members[old].kill_host()?;
+    let new = cluster.wait_other_primary(old, WAIT_TIMEOUT)?;
+    cluster.sql_in(new, "shop", "CREATE TABLE t ()")?;
+
+    move_all(&cluster, "hidden", &path)?;
+    cluster.members[old].start()?;
+    cluster.wait_replicating(2 * WAIT_TIMEOUT)?;
+    cluster.finish()
+}
+
+#[test]
+fn a_standby_that_is_cut_off_or_delayed_gets_no_readers() -> Result<()> {
+    let cluster = ClusterBuilder::new("stale-reads").mode("sync").start()?;
+    let [standby, _] = others(cluster.wait_synchronous(1, 2, WAIT_TIMEOUT)?);
+    wait_check(&cluster, standby, "/quorum", 200)?;
+    cluster.isolate(standby)?;
+    for path in ["/quorum", "/read-only-quorum", "/replica", "/read-only"] {
+        wait_check(&cluster, standby, path, 503)?;
+    }
+    ensure!(cluster.get(standby, "/health")?.status == 200);
+    cluster.members[standby].heal()?;
+    wait_check(&cluster, standby, "/replica", 200)?;
+
+    let name = cluster.members[standby].name.as_str();
+    for (setting, status) in [("apply_delay=4h", 503), ("noloadbalance=false", 200)] {
+        cluster.ctl(&["settings", "set", "--member", name, setting, "--yes"])?;
+        wait_check(&cluster, standby, "/replica", status)?;
+    }
+    cluster.finish()
+}
