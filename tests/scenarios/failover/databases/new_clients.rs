@@ -9,15 +9,11 @@ use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, holds_for};
 use super::{Session, others, wait_status};
 use crate::hosts::eventually;
 
-/// Deletes the files in `/dev/shm` that this member's server has mapped, as logind's `RemoveIPC` does.
+/// Deletes the server's dynamic shared memory, as logind's `RemoveIPC` does. Test clusters keep it in
+/// their data directories.
 fn remove_shared_memory(cluster: &Cluster, member: usize) -> Result<()> {
-    let pid = cluster.members[member].postmaster_pid()?;
-    let maps = fs::read_to_string(format!("/proc/{pid}/maps"))?;
-    let mut files: Vec<&str> = maps.split_whitespace().collect();
-    files.retain(|path| path.starts_with("/dev/shm/PostgreSQL."));
-    ensure!(!files.is_empty(), "no shared memory files");
-    for file in files {
-        fs::remove_file(format!("/proc/{pid}/root{file}"))?;
+    for file in fs::read_dir(cluster.members[member].data_dir().join("pg_dynshmem"))? {
+        fs::remove_file(file?.path())?;
     }
     ensure!(
         cluster.sql(member, "SELECT 1").is_err(),
