@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use super::handle::ClusterHandle;
-use crate::features::backups::control::{BackupControl, RestoreControl};
+use crate::features::backups::jobs::base_backup::Backups;
 use crate::features::history::events::Subscribers;
 use crate::features::membership::local_control::LocalControl;
 use crate::features::membership::ops::enrollment::Enrollment;
 use crate::features::quorum_recovery::surveyor::Surveyor;
+use crate::features::restore::runner::RestorePlanner;
 use crate::features::security::audit::AuditLog;
 use crate::features::sites::handoff::report::HandoffContext;
 use crate::features::snapshots::ops::SnapshotStore;
@@ -23,8 +24,8 @@ pub(crate) struct GrpcState {
     pub local: Arc<dyn LocalControl>,
     pub validator: Arc<dyn ValidateSettings>,
     pub forecast: Arc<dyn FailoverForecast>,
-    pub backups: Option<Arc<dyn BackupControl>>,
-    pub restores: Option<Arc<dyn RestoreControl>>,
+    pub backups: Option<Backups>,
+    pub restores: Option<RestorePlanner>,
     pub snapshots: SnapshotStore,
     pub subscribers: Subscribers,
     pub handoffs: HandoffContext,

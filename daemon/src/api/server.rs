@@ -18,11 +18,12 @@ use super::handle::ClusterHandle;
 use super::listener::{self, Listener, Routes};
 use super::options::Options;
 use super::{audit, http, limits, peer, routes};
-use crate::features::backups::control::{BackupControl, RestoreControl};
+use crate::features::backups::jobs::base_backup::Backups;
 use crate::features::endpoint::grpc::poolers;
 use crate::features::history::events::Subscribers;
 use crate::features::membership::local_control::LocalControl;
 use crate::features::quorum_recovery::surveyor::Surveyor;
+use crate::features::restore::runner::RestorePlanner;
 use crate::features::security::audit::AuditLog;
 use crate::features::sites::grpc::sites;
 use crate::features::sites::handoff::report::HandoffContext;
@@ -49,9 +50,9 @@ pub struct Dependencies {
     /// Predicts the outcome of a failover.
     pub forecast: Arc<dyn FailoverForecast>,
     /// Backup operations; `None` if no repository is configured.
-    pub backups: Option<Arc<dyn BackupControl>>,
+    pub backups: Option<Backups>,
     /// Restore operations; `None` if this member has no readable repository.
-    pub restores: Option<Arc<dyn RestoreControl>>,
+    pub restores: Option<RestorePlanner>,
     /// Sets up a repository; `None` on a witness.
     pub repository_setup: Option<Arc<crate::features::backups::setup::RepositorySetup>>,
     /// Reads the upstream cluster's repository; `None` if none is configured.
@@ -283,7 +284,7 @@ async fn grpc_routers(
         lease: Arc::clone(&deps.lease),
         backups: deps.backups.clone(),
         setup: deps.repository_setup.clone(),
-        restores: deps.restores.clone(),
+        cli: deps.restores.as_ref().map(|planner| planner.cli.clone()),
         running: tokio::sync::Mutex::default(),
     };
     let state = Arc::new(GrpcState {

@@ -10,7 +10,6 @@ use super::from_config::{self, backup_recipients};
 use super::quorum_recovery;
 use crate::api::server::{self, Listeners};
 use crate::api::{access, options, raft};
-use crate::features::backups::control::{BackupControl, RestoreControl};
 use crate::features::failover::forecast::DecisionForecast;
 use crate::features::membership::local::LocalOperations;
 use crate::features::quorum_recovery::grpc;
@@ -145,14 +144,8 @@ fn dependencies(
             }
         }),
         forecast: Arc::new(DecisionForecast),
-        backups: parts
-            .backups
-            .clone()
-            .map(|backups| Arc::new(backups) as Arc<dyn BackupControl>),
-        restores: parts
-            .planner
-            .clone()
-            .map(|planner| Arc::new(planner) as Arc<dyn RestoreControl>),
+        backups: parts.backups.clone(),
+        restores: parts.planner.clone(),
         repository_setup: parts.server.as_ref().map(|(postgres, _, _)| {
             Arc::new(crate::features::backups::setup::RepositorySetup {
                 sources: (*config.backup_sources).clone(),

@@ -19,7 +19,6 @@ use crate::api::handle::ClusterHandle;
 use crate::config::{Config, GuardStarter};
 use crate::features::adoption::RuntimeHold;
 use crate::features::backups::jobs::base_backup;
-use crate::features::backups::stranded_wal::WalRepository;
 use crate::features::endpoint::pgbouncer::{Coordinator, ListedPoolers};
 use crate::features::failover::flush_marks::FlushMarkStore;
 use crate::features::notifications::callbacks::Callbacks;
@@ -192,9 +191,8 @@ impl Subsystems<'_> {
                 if let Some(delay) = analyze_delay {
                     tasks.spawn("analyze", move |it| it.analyze_after_promotion(delay));
                 }
-                let repository = backups.map(|it| Arc::new(it) as Arc<dyn WalRepository>);
                 tasks.spawn("stranded WAL", move |it| {
-                    it.deliver_stranded_wal(repository.clone())
+                    it.deliver_stranded_wal(backups.clone())
                 });
                 tasks.spawn("archive command", move |it| {
                     it.watch_archiver(archive_command.clone())
@@ -412,8 +410,7 @@ impl Subsystems<'_> {
                     .clone()
                     .map(|planner| source(planner.cli, false)),
                 upstream_repository: followed_programs(self.config).map(|cli| source(cli, true)),
-                archive: super::quorum_recovery::own_archive(self.config)
-                    .map(|it| Arc::new(it) as _),
+                archive: super::quorum_recovery::own_archive(self.config),
                 prefers_repository: self.config.reconcile.clone_from_backup,
                 reexec: self.reexec.clone(),
             })

@@ -7,7 +7,7 @@ use cluster_proto::v1;
 use tonic::{Response, Status};
 
 use crate::api::handle::{ClusterHandle, RequestProgress};
-use crate::features::backups::control::ListedBackups;
+use crate::features::backups::jobs::base_backup::ListedBackups;
 use crate::features::backups::wire::backup;
 use crate::features::endpoint::dsn::DsnRole;
 use crate::peer::wire;

@@ -8,7 +8,8 @@ use cluster_proto::v1;
 use tokio::sync::Mutex;
 
 use super::cli::{BackupCli, verification};
-use super::control::{BackupControl, RestoreControl, RunningJob};
+use super::jobs::base_backup::Backups;
+use super::manual_job::RunningJob;
 use super::setup::RepositorySetup;
 use crate::api::error::OpError;
 use crate::api::handle::ClusterHandle;
@@ -19,8 +20,8 @@ use crate::fencing::lease::LeaseView;
 pub(crate) struct RepositoryOperations {
     pub cluster: ClusterHandle,
     pub lease: Arc<dyn LeaseView>,
-    pub backups: Option<Arc<dyn BackupControl>>,
-    pub restores: Option<Arc<dyn RestoreControl>>,
+    pub backups: Option<Backups>,
+    pub cli: Option<BackupCli>,
     pub setup: Option<Arc<RepositorySetup>>,
     /// Held during a request. Two verifications would clear each other's copy.
     pub running: Mutex<()>,
@@ -145,7 +146,7 @@ impl RepositoryOperations {
 
     /// Returns the repository and this cluster's system identifier.
     fn repository(&self) -> Result<(BackupCli, u64), OpError> {
-        let cli = self.restores.as_deref().map(RestoreControl::repository);
+        let cli = self.cli.as_ref();
         let cli = cli.ok_or_else(|| no_repository(&self.cluster))?;
         let database = cli.database(&self.cluster.local_status());
         Ok((cli.clone(), database.map_err(|error| self.refusal(error))?))
@@ -177,8 +178,8 @@ impl RepositoryOperations {
         }
     }
 
-    fn backups(&self) -> Result<&dyn BackupControl, OpError> {
-        let backups = self.backups.as_deref();
+    fn backups(&self) -> Result<&Backups, OpError> {
+        let backups = self.backups.as_ref();
         backups.ok_or_else(|| no_repository(&self.cluster))
     }
 

@@ -1,15 +1,16 @@
 //! Archives the segments that this member has kept because the primary lacks them.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::Result;
-use async_trait::async_trait;
+use anyhow::{Context as _, Result};
+use cluster_backup::format::names::WalName;
+use cluster_backup::wal;
 use cluster_core::base::check::CheckResult;
 use cluster_core::base::finding::Code;
 use cluster_postgres::StrandedSegment;
 use futures_util::{StreamExt as _, stream};
 
+use super::jobs::base_backup::Backups;
 use crate::reconcile::background::BackgroundTasks;
 use crate::sys::timers::interval;
 
@@ -19,16 +20,31 @@ const CONCURRENCY: usize = 4;
 const REMEDY: &str =
     "repair archiving, and keep this host's disk until the member has archived them";
 
-/// The repository's WAL archive.
-#[async_trait]
-pub trait WalRepository: Send + Sync {
+impl Backups {
     /// Succeeds also if the repository already has the segment.
-    async fn push(&self, segment: StrandedSegment) -> Result<()>;
+    async fn push(&self, segment: StrandedSegment) -> Result<()> {
+        let database = self.status.borrow().state.database_of(segment.epoch);
+        let database = database.context("the database that wrote it is not known")?;
+        let (verifier, name) = (
+            self.verifier.clone(),
+            WalName::parse(&segment.name.to_string())?,
+        );
+        let upload = self.runtime.spawn(async move {
+            let repository = verifier.repository().await?;
+            if let Some(stanza) = repository.stanza() {
+                let data_dir = &verifier.postgres.options().data_dir;
+                return Ok(stanza.push(data_dir, &segment.path).await?);
+            }
+            wal::push(&repository, database, segment.epoch, &name, &segment.path).await?;
+            Ok(())
+        });
+        upload.await?
+    }
 }
 
 impl BackgroundTasks {
     /// Runs until the runtime ends.
-    pub async fn deliver_stranded_wal(self, repository: Option<Arc<dyn WalRepository>>) {
+    pub async fn deliver_stranded_wal(self, repository: Option<Backups>) {
         let mut tick = interval(RETRY_INTERVAL);
         let report = |problem: Option<String>| {
             let result = problem.map(|problem| CheckResult::failed(problem, REMEDY));
@@ -54,7 +70,7 @@ impl BackgroundTasks {
             if failure.is_none() {
                 report(Some(format!("it is archiving {kept}")));
             }
-            let delivered = self.deliver(segments, repository.as_deref()).await;
+            let delivered = self.deliver(segments, repository.as_ref()).await;
             let why = delivered.err().map(|error| format!("{error:#}"));
             if why.is_some() && why != failure {
                 tracing::warn!(why, "could not archive WAL that the primary lacks");
@@ -91,7 +107,7 @@ impl BackgroundTasks {
     async fn deliver(
         &self,
         segments: Vec<StrandedSegment>,
-        repository: Option<&dyn WalRepository>,
+        repository: Option<&Backups>,
     ) -> Result<()> {
         let has_archive = self.postgres.options().archive_command.is_some();
         anyhow::ensure!(has_archive, "this member has no archive");

@@ -162,7 +162,7 @@ impl v1::restores_server::Restores for GrpcState {
         let params = request.into_inner();
         let target = parse_target(params.target.as_ref())?;
         let backup = non_empty(params.backup);
-        let planner = self.restores.as_deref();
+        let planner = self.restores.as_ref();
         let (planned, notes) =
             ops::plan(&self.cluster, planner, &target, backup.as_deref()).await?;
         Ok(Response::new(v1::RestorePlan {
@@ -210,7 +210,7 @@ impl v1::restores_server::Restores for GrpcState {
         let backup = non_empty(params.backup);
         let sandbox = ops::start_sandbox(
             &self.cluster,
-            self.restores.as_deref(),
+            self.restores.as_ref(),
             &target,
             backup.as_deref(),
             &params.databases,
@@ -225,7 +225,7 @@ impl v1::restores_server::Restores for GrpcState {
         &self,
         _request: Request<v1::ListSandboxesRequest>,
     ) -> Result<Response<v1::ListSandboxesReply>, Status> {
-        let running = self.restores.iter().flat_map(|it| it.sandboxes().list());
+        let running = self.restores.iter().flat_map(|it| it.sandboxes.list());
         let sandboxes = running.map(|it| self.sandbox(it)).collect();
         Ok(Response::new(v1::ListSandboxesReply { sandboxes }))
     }
@@ -239,7 +239,7 @@ impl v1::restores_server::Restores for GrpcState {
             .restores
             .as_ref()
             .ok_or_else(|| ops::no_repository(&self.cluster))?;
-        let Some(stopped) = planner.sandboxes().stop(&id).await else {
+        let Some(stopped) = planner.sandboxes.stop(&id).await else {
             let me = self.cluster.local_status().me.clone();
             return Err(OpError::Refused(format!("{me} has no sandbox {id}")).into());
         };

@@ -12,7 +12,7 @@ use cluster_core::{Command, RequestId, SettingsChange};
 use super::sandboxes::Sandbox;
 use crate::api::error::OpError;
 use crate::api::handle::{ClusterHandle, request_id};
-use crate::features::backups::control::RestoreControl;
+use crate::features::restore::runner::RestorePlanner;
 use crate::reconcile::local_status::LocalStatus;
 
 /// Default lifetime of a standalone restore.
@@ -23,7 +23,7 @@ const MAX_SANDBOX_TTL: Duration = Duration::from_secs(7 * 24 * 3600);
 /// Selects the backup for a restore to `target`, and returns it with warnings for the operator.
 pub(crate) async fn plan(
     cluster: &ClusterHandle,
-    planner: Option<&dyn RestoreControl>,
+    planner: Option<&RestorePlanner>,
     target: &RestoreTarget,
     backup: Option<&str>,
 ) -> Result<(Planned, Vec<String>), OpError> {
@@ -106,7 +106,7 @@ pub(crate) async fn undo(
 /// Starts a standalone restore on this member.
 pub(crate) async fn start_sandbox(
     cluster: &ClusterHandle,
-    planner: Option<&dyn RestoreControl>,
+    planner: Option<&RestorePlanner>,
     target: &RestoreTarget,
     backup: Option<&str>,
     databases: &[String],

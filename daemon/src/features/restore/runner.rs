@@ -28,7 +28,6 @@ use tokio::sync::watch;
 use super::sandboxes::{self, CopyProcess, Sandbox, Sandboxes};
 use super::worker::{self, Rebuild};
 use crate::features::backups::cli::BackupCli;
-use crate::features::backups::control::RestoreControl;
 use crate::features::backups::error::RestoreError;
 use crate::reconcile::actions::{CopyError, CopyRequest, Repository};
 use crate::reconcile::local_status::{LocalStatus, Propose};
@@ -135,15 +134,10 @@ impl RestorePlanner {
         command.args(self.postgres.data().restored_arguments());
         command
     }
-}
 
-#[async_trait]
-impl RestoreControl for RestorePlanner {
-    fn repository(&self) -> &BackupCli {
-        &self.cli
-    }
-
-    async fn plan(
+    /// Selects the backup and timeline for restoring to `target`, or fails if that is impossible.
+    /// Changes nothing.
+    pub async fn plan(
         &self,
         target: &RestoreTarget,
         backup: Option<&str>,
@@ -157,7 +151,8 @@ impl RestoreControl for RestorePlanner {
         worker::plan(command).await
     }
 
-    async fn sandbox(
+    /// Starts a standalone restore next to the running server. It is removed after `keep_for`.
+    pub async fn sandbox(
         &self,
         target: &RestoreTarget,
         backup: Option<&str>,
@@ -180,11 +175,9 @@ impl RestoreControl for RestorePlanner {
         Ok(sandbox)
     }
 
-    fn sandboxes(&self) -> &Sandboxes {
-        &self.sandboxes
-    }
-
-    async fn restore_tables(
+    /// Loads tables as they were at `target` into this member's server. Without a `database`, they are
+    /// in the application's. Dropping the future aborts it.
+    pub async fn restore_tables(
         &self,
         target: &RestoreTarget,
         backup: Option<&str>,

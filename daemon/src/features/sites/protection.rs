@@ -4,13 +4,13 @@
 use std::time::Duration;
 
 use cluster_backup::take::messages::Stored;
+use cluster_backup::take::policy::RequestedBackupType;
 use cluster_core::features::backups::state::run::VerifyLevel;
 use cluster_core::features::sites::state::SurvivingWal;
 use cluster_core::{BackupOutcome, RecoverySettings, WalEnd};
 use tokio::time::Instant;
 
 use crate::features::backups::cli::{BackupCli, CliError, run};
-use crate::features::backups::control::{BackupControl as _, RequestedBackupType};
 use crate::features::backups::error::BackupError;
 use crate::features::backups::jobs::base_backup::Backups;
 

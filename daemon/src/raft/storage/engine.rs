@@ -1,5 +1,4 @@
-//! The storage engine interface of the Raft log, and its sled implementation: atomic durable
-//! batches and a full scan.
+//! The storage engine of the Raft log, on sled: atomic durable batches and a full scan.
 //!
 //! The implementation works around five properties of sled:
 //!
@@ -42,15 +41,6 @@ impl Change {
             Change::Delete(key) => key.len(),
         }
     }
-}
-
-/// A key-value storage engine.
-pub trait StorageEngine: Send + 'static {
-    /// All keys and values, in key order.
-    fn load(&self) -> io::Result<Vec<(Vec<u8>, Vec<u8>)>>;
-
-    /// Writes a batch atomically and durably.
-    fn write(&mut self, changes: Vec<Change>) -> io::Result<()>;
 }
 
 /// A storage engine backed by a dedicated sled database.
@@ -116,6 +106,26 @@ impl SledEngine {
             Ok(Ok(result)) => result,
             Ok(Err(panic)) | Err(panic) => Err(io::Error::other(panic_text(&panic))),
         }
+    }
+
+    /// All keys and values, in key order.
+    pub fn load(&self) -> io::Result<Vec<(Vec<u8>, Vec<u8>)>> {
+        self.commit(Vec::new(), |database| {
+            database
+                .iter()
+                .map(|pair| pair.map(|(key, value)| (key.to_vec(), value.to_vec())))
+                .collect()
+        })
+    }
+
+    /// Writes a batch atomically and durably.
+    pub fn write(&mut self, changes: Vec<Change>) -> io::Result<()> {
+        let bytes = changes.iter().map(Change::size).sum();
+        ensure_free_space(&self.directory, bytes)?;
+        if mutants::is_on(Mutant::VotesWithoutSync) {
+            return Ok(self.database.apply_batch(batch(changes))?);
+        }
+        self.commit(changes, |_| Ok(()))
     }
 
     /// Applies `changes` and calls `read`. All that sled writes for either is durable on return.
@@ -210,26 +220,6 @@ fn ensure_free_space(path: &Path, bytes: usize) -> io::Result<()> {
             path.display()
         ),
     ))
-}
-
-impl StorageEngine for SledEngine {
-    fn load(&self) -> io::Result<Vec<(Vec<u8>, Vec<u8>)>> {
-        self.commit(Vec::new(), |database| {
-            database
-                .iter()
-                .map(|pair| pair.map(|(key, value)| (key.to_vec(), value.to_vec())))
-                .collect()
-        })
-    }
-
-    fn write(&mut self, changes: Vec<Change>) -> io::Result<()> {
-        let bytes = changes.iter().map(Change::size).sum();
-        ensure_free_space(&self.directory, bytes)?;
-        if mutants::is_on(Mutant::VotesWithoutSync) {
-            return Ok(self.database.apply_batch(batch(changes))?);
-        }
-        self.commit(changes, |_| Ok(()))
-    }
 }
 
 fn batch(changes: Vec<Change>) -> sled::Batch {

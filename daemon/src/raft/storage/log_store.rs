@@ -23,7 +23,7 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::codec;
-use super::engine::{Change, SledEngine, StorageEngine};
+use super::engine::{Change, SledEngine};
 use super::mark::{MarkFile, SYNC_EVERY_BATCHES, StoreMark};
 use super::open::{self, Contents, StoreError, key};
 use crate::raft::failure::Failure;
@@ -74,13 +74,13 @@ impl LogStore {
     /// The store is damaged, truncated, rolled back or foreign. This member must not vote.
     pub fn open(directory: &Path, member: &str, failure: Failure) -> Result<LogStore, StoreError> {
         let (records, mark_file, contents) = open::open(directory, member)?;
-        LogStore::start(directory, Box::new(records), mark_file, contents, failure)
+        LogStore::start(directory, records, mark_file, contents, failure)
     }
 
     /// Starts the writer thread on an opened store.
     fn start(
         directory: &Path,
-        records: Box<SledEngine>,
+        records: SledEngine,
         mark_file: MarkFile,
         contents: Contents,
         failure: Failure,
@@ -247,7 +247,7 @@ impl LogStore {
 struct Writer {
     /// Notifies the watchdog thread before and after each batch.
     watchdog: std::sync::mpsc::Sender<()>,
-    records: Box<dyn StorageEngine>,
+    records: SledEngine,
     mark_file: MarkFile,
     mark: StoreMark,
     unsynced_batches: u64,

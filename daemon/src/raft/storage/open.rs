@@ -13,7 +13,7 @@ use cluster_host::files;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::engine::{Change, SledEngine, StorageEngine};
+use super::engine::{Change, SledEngine};
 use super::mark::{MarkFile, StoreMark};
 use super::{codec, durable};
 use crate::raft::types::{Entry, Identity, LogId, Vote};

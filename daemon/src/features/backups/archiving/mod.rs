@@ -7,5 +7,4 @@ pub mod external;
 pub(super) mod final_wal;
 pub(super) mod progress;
 pub(super) mod requests;
-mod stranded;
 pub(super) mod streamer;

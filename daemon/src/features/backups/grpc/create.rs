@@ -1,8 +1,8 @@
 //! Runs a base backup and streams its progress to the client.
 
-use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_backup::take::policy::RequestedBackupType;
 use cluster_core::base::progress::Progress;
 use cluster_core::features::backups::runner::{self, CopyJob};
 use cluster_core::{MemberName, RunKind};
@@ -13,8 +13,9 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use crate::api::handle::ClusterHandle;
-use crate::features::backups::control::{BackupControl, RequestedBackupType, RunningJob};
 use crate::features::backups::error::BackupError;
+use crate::features::backups::jobs::base_backup::Backups;
+use crate::features::backups::manual_job::RunningJob;
 use crate::features::backups::wire::backup;
 
 /// Error metadata key naming the member that should take the backup. `clusterctl` reads the same
@@ -59,7 +60,7 @@ impl Source {
     }
 
     /// Waits until the failure affects the choice of member, so that an immediate retry goes elsewhere.
-    async fn explain(&self, error: BackupError, backups: &dyn BackupControl) -> Status {
+    async fn explain(&self, error: BackupError, backups: &Backups) -> Status {
         let is_corrupt = matches!(error, BackupError::Corrupt(_));
         let mut other = backups.required_member();
         if other.is_none() && !matches!(error, BackupError::Busy(_)) {
@@ -85,14 +86,14 @@ impl Source {
 
 /// Takes a backup in a separate task, so that it continues if the client disconnects.
 pub(crate) fn create(
-    backups: Arc<dyn BackupControl>,
+    backups: Backups,
     source: Source,
     by: String,
     backup_type: RequestedBackupType,
 ) -> ReceiverStream<Result<v1::Backup, Status>> {
     let (sender, receiver) = mpsc::channel(1);
     tokio::spawn(async move {
-        let job = RunningJob::begin(backups.as_ref(), RunKind::Backup, &by);
+        let job = RunningJob::begin(&backups, RunKind::Backup, &by);
         let creating = backups.create(&by, backup_type);
         tokio::pin!(creating);
         let mut tick = tokio::time::interval(PROGRESS_INTERVAL);
@@ -118,7 +119,7 @@ pub(crate) fn create(
         });
         let last = match last {
             Ok(stored) => Ok(stored),
-            Err(error) => Err(source.explain(error, backups.as_ref()).await),
+            Err(error) => Err(source.explain(error, &backups).await),
         };
         let _ = sender.send(last).await;
     });

@@ -6,13 +6,13 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_backup::take::policy::RequestedBackupType;
 use cluster_core::{BackupOutcome, BackupRun, ClusterState, Command, MemberName, RunKind};
 use cluster_host::error_chain;
 use tokio::sync::watch;
 
 use super::base_backup::Backups;
 use crate::features::backups::cli::BackupCli;
-use crate::features::backups::control::{BackupControl, RequestedBackupType};
 use crate::peer::messages::ProposeError;
 use crate::reconcile::local_status::{LocalStatus, Propose};
 use crate::sys::carry_over;

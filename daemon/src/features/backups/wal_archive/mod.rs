@@ -9,7 +9,6 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use async_trait::async_trait;
 use cluster_backup::format::generation::ClusterGeneration;
 use cluster_backup::storage::{identity, owner};
 use cluster_backup::{Options, Repository};
@@ -18,7 +17,6 @@ use cluster_core::features::quorum_recovery::survey::archive::{ArchiveContents, 
 use cluster_core::{ClusterState, Ledger, TimelineId, WalEnd};
 use cluster_postgres::Postgres;
 
-use crate::reconcile::actions::ArchivedWal;
 use source::Source;
 
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
@@ -56,19 +54,13 @@ pub struct WalArchive {
     pub scratch: PathBuf,
 }
 
-#[async_trait]
-impl ArchivedWal for WalArchive {
-    async fn end(&self, state: &ClusterState, own: WalEnd, segment_bytes: u64) -> Finding {
+impl WalArchive {
+    /// How far the archive continues the WAL that ends at `own`.
+    pub async fn end(&self, state: &ClusterState, own: WalEnd, segment_bytes: u64) -> Finding {
         let (found, contents) = self.inspect(state, Some((own, segment_bytes))).await;
         Finding::of_archive(state, &found, &contents)
     }
 
-    async fn fetch(&self, postgres: &Postgres, ledger: &Ledger, until: WalEnd) -> Result<()> {
-        self.fetch_wal(postgres, ledger, until).await
-    }
-}
-
-impl WalArchive {
     /// Reads what the archive holds from `own` on, which is a position in this member's WAL and its
     /// WAL segment size.
     pub async fn inspect(

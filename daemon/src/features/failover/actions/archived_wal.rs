@@ -7,7 +7,8 @@ use cluster_core::features::quorum_recovery::survey::Finding;
 use cluster_core::{ClusterState, Epoch, SealReport, WalEnd};
 use tokio::time::timeout;
 
-use crate::reconcile::actions::{ActionContext, ActionExecutor, ArchivedWal, Error, failed_to};
+use crate::features::backups::wal_archive::WalArchive;
+use crate::reconcile::actions::{ActionContext, ActionExecutor, Error, failed_to};
 
 /// The archive may have been lost with the primary, and the request fails after 30 seconds.
 const READ_LIMIT: Duration = Duration::from_secs(15);
@@ -21,7 +22,7 @@ impl ActionExecutor {
         context: &ActionContext,
     ) -> Result<Option<SealReport>, Error> {
         let (Some(archive), Some((timeline, lsn)), Some(incarnation)) = (
-            self.archive.as_deref(),
+            self.archive.as_ref(),
             context.end_of_wal,
             self.durable.get().incarnation,
         ) else {
@@ -53,7 +54,10 @@ impl ActionExecutor {
         };
         self.record_wal_epoch(position.epoch).await?;
         context.appends_wal.store(true, Ordering::Relaxed);
-        if let Err(error) = archive.fetch(&self.postgres, &state.ledger, until).await {
+        if let Err(error) = archive
+            .fetch_wal(&self.postgres, &state.ledger, until)
+            .await
+        {
             let error = format!("{error:#}");
             tracing::warn!(
                 error,
@@ -74,7 +78,7 @@ impl ActionExecutor {
 
     async fn end_of_archive(
         &self,
-        archive: &dyn ArchivedWal,
+        archive: &WalArchive,
         state: &ClusterState,
         own: WalEnd,
     ) -> Finding {

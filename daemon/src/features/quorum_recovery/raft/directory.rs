@@ -13,7 +13,7 @@ use cluster_core::features::quorum_recovery::plan::RecoveryPlan;
 use cluster_host::files::{self, if_exists};
 use openraft::{CommittedLeaderId, Membership};
 
-use crate::raft::storage::engine::{Change, StorageEngine};
+use crate::raft::storage::engine::Change;
 use crate::raft::storage::open::{self, key};
 use crate::raft::storage::{codec, durable, state_machine};
 use crate::raft::types::{Identity, LogId, PeerNode, SnapshotMeta, StoredMembership, Vote};

@@ -6,19 +6,19 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use cluster_backup::storage::chain::BackupType;
 use cluster_backup::storage::pgbackrest;
 use cluster_backup::storage::pgbackrest::{Server, Stanza};
 use cluster_backup::storage::{manifest, usability};
 use cluster_backup::take::messages::{Cause, Request, Stored};
+use cluster_backup::take::policy::RequestedBackupType;
 use cluster_backup::take::{interrupted_at, policy};
 use cluster_backup::{Manifest, Repository};
 use cluster_core::base::progress::Progress;
 use cluster_core::features::backups::runner::CopyJob;
 use cluster_core::features::backups::state::job::ManualJob;
 use cluster_core::features::backups::state::run::FailedBackup;
-use cluster_core::{ClusterState, MemberName, PostgresStatus, RunKind};
+use cluster_core::{CataloguedBackup, ClusterState, MemberName, PostgresStatus, RunKind};
 use cluster_host::clock::{now_signed_ms, now_unix_ms};
 use cluster_host::error_chain;
 use cluster_host::formats::Formats;
@@ -28,9 +28,6 @@ use tokio::runtime::Handle;
 use tokio::sync::{Mutex, watch};
 
 use super::catalog::CatalogUpdates;
-use crate::features::backups::control::{
-    BackupControl, ListedBackups as Listed, RequestedBackupType,
-};
 use crate::features::backups::error::BackupError;
 use crate::features::backups::identity::RepositoryVerifier;
 use crate::features::backups::source;
@@ -45,6 +42,21 @@ const MAX_RETRIES: u32 = 3;
 /// How long a retry waits for the end of a switchover, failover or restart.
 const SETTLE_LIMIT: Duration = Duration::from_secs(300);
 const SETTLE_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The result of listing backups.
+#[derive(Clone, Debug)]
+pub struct ListedBackups {
+    /// The location of the repository.
+    pub repository: String,
+    /// The backups, oldest first.
+    pub backups: Vec<CataloguedBackup>,
+    /// Their conditions, if the repository could be read.
+    pub conditions: cluster_backup::storage::usability::Conditions,
+    /// The stored sizes, if they are known.
+    pub sizes: Option<cluster_backup::storage::sizes::StoredSizes>,
+    /// Set if the repository could not be read; `backups` then comes from the replicated catalog.
+    pub read_error: Option<String>,
+}
 
 /// Takes and lists base backups.
 #[derive(Clone)]
@@ -292,11 +304,9 @@ impl Backups {
             tracing::warn!(why, "retrying the base backup");
         }
     }
-}
 
-#[async_trait]
-impl BackupControl for Backups {
-    async fn create(
+    /// Takes a backup and returns once its manifest is stored in the repository.
+    pub async fn create(
         &self,
         by: &str,
         requested: RequestedBackupType,
@@ -306,41 +316,41 @@ impl BackupControl for Backups {
         taken.unwrap_or_else(|error| Err(error.into()))
     }
 
-    fn jobs(&self) -> &watch::Sender<Vec<ManualJob>> {
-        &self.jobs
-    }
-
-    async fn cancel(&self, by: &str) -> bool {
+    /// Stops the running backup. Returns false if there is none that can be cancelled.
+    pub async fn cancel(&self, by: &str) -> bool {
         let is_running = self.cancelled_by.send(by.to_owned()).is_ok();
         self.cancelled_by.closed().await;
         is_running
     }
 
-    fn progress(&self) -> Option<Progress> {
+    /// Returns the progress of the running backup.
+    pub fn progress(&self) -> Option<Progress> {
         *self.progress.borrow()
     }
 
-    fn required_member(&self) -> Option<MemberName> {
+    /// Returns the member that must take the backup, if only one currently can.
+    pub fn required_member(&self) -> Option<MemberName> {
         let status = self.status.borrow();
         let epoch_state = status.state.granted().filter(|epoch| epoch.is_activated)?;
         pgbackrest::is_stanza_location(self.verifier.location()).then(|| epoch_state.holder.clone())
     }
 
-    async fn list(&self) -> Listed {
+    /// Lists the backups in the repository.
+    pub async fn list(&self) -> ListedBackups {
         let (verifier, binary) = (Arc::clone(&self.verifier), self.binary.clone());
         let read = async move { verifier.catalog(&binary, None).await };
         let read = self.runtime.spawn(read).await;
         let read = read.unwrap_or_else(|error| Err(error.into()));
         let repository = self.verifier.location().to_owned();
         match read {
-            Ok((backups, conditions, sizes)) => Listed {
+            Ok((backups, conditions, sizes)) => ListedBackups {
                 sizes,
                 repository,
                 backups,
                 conditions,
                 read_error: None,
             },
-            Err(error) => Listed {
+            Err(error) => ListedBackups {
                 repository,
                 backups: self.status.borrow().state.catalogue.clone(),
                 conditions: Default::default(),
