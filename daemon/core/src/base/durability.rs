@@ -1,7 +1,5 @@
 //! The durability mode.
 
-use std::str::FromStr;
-
 use serde::{Deserialize, Serialize};
 
 use super::keyword::InvalidKeyword;
@@ -9,6 +7,9 @@ use super::keyword::InvalidKeyword;
 /// The durability mode: which standbys must acknowledge a commit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
+#[derive(strum::EnumString, strum::IntoStaticStr)]
+#[strum(serialize_all = "lowercase")]
+#[strum(parse_err_ty = InvalidKeyword, parse_err_fn = invalid_mode)]
 pub enum Mode {
     /// `k` standbys, or as many as are available. With none left, the cluster falls back to
     /// asynchronous commits until one returns. No automatic failover loses an acknowledged write.
@@ -25,21 +26,10 @@ pub enum Mode {
 impl Mode {
     /// The name used in files and output.
     pub fn as_str(self) -> &'static str {
-        match self {
-            Mode::Sync => "sync",
-            Mode::Strict => "strict",
-            Mode::Async => "async",
-        }
+        self.into()
     }
 }
 
-impl FromStr for Mode {
-    type Err = InvalidKeyword;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        [Mode::Sync, Mode::Strict, Mode::Async]
-            .into_iter()
-            .find(|mode| mode.as_str() == text)
-            .ok_or_else(|| InvalidKeyword::new("mode", text, "sync, strict or async"))
-    }
+fn invalid_mode(text: &str) -> InvalidKeyword {
+    InvalidKeyword::new("mode", text, "sync, strict or async")
 }

@@ -4,7 +4,6 @@
 //! section 6). No timestamp crosses the network: the holder counts from just before its request and
 //! the granter from its reply, each on its own `CLOCK_BOOTTIME`. Callers pass in the time.
 
-use std::str::FromStr;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -87,6 +86,9 @@ pub struct LeaseTimes {
 /// A named set of lease and Raft timings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
+#[derive(strum::EnumString, strum::IntoStaticStr)]
+#[strum(serialize_all = "lowercase")]
+#[strum(parse_err_ty = InvalidKeyword, parse_err_fn = invalid_preset)]
 pub enum Preset {
     /// For a low-latency network, such as one rack: a 1.25 s lease.
     Fast,
@@ -138,23 +140,12 @@ impl Preset {
 
     /// The name used in settings.
     pub fn as_str(self) -> &'static str {
-        match self {
-            Preset::Fast => "fast",
-            Preset::Lan => "lan",
-            Preset::Wan => "wan",
-        }
+        self.into()
     }
 }
 
-impl FromStr for Preset {
-    type Err = InvalidKeyword;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        [Preset::Fast, Preset::Lan, Preset::Wan]
-            .into_iter()
-            .find(|preset| preset.as_str() == text)
-            .ok_or_else(|| InvalidKeyword::new("preset", text, "fast, lan or wan"))
-    }
+fn invalid_preset(text: &str) -> InvalidKeyword {
+    InvalidKeyword::new("preset", text, "fast, lan or wan")
 }
 
 impl LeaseTimes {

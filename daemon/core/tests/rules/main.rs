@@ -6,6 +6,7 @@ mod commands;
 mod drills;
 mod failover;
 mod history;
+mod keywords;
 mod membership;
 mod operations;
 mod planned_work;

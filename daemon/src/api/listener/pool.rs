@@ -27,7 +27,8 @@ pub(super) fn connection_limit(descriptors: Option<u64>) -> usize {
 }
 
 /// Why a listener closed a connection.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "lowercase")]
 pub enum DropReason {
     /// It made room for a new connection.
     Evicted,
@@ -45,12 +46,7 @@ impl DropReason {
 
     /// The value of the metric label.
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Evicted => "evicted",
-            Self::Refused => "refused",
-            Self::Timeout => "timeout",
-            Self::Tls => "tls",
-        }
+        self.into()
     }
 }
 

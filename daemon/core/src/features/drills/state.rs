@@ -3,8 +3,6 @@
 //! The running drill and recent results are replicated, so a new leader neither repeats nor forgets
 //! one.
 
-use std::str::FromStr;
-
 use serde::{Deserialize, Serialize};
 
 use crate::base::units::show_duration;
@@ -18,11 +16,11 @@ pub const DRILLS_KEPT: usize = 50;
 pub const FAULT_LEASES: u32 = 3;
 
 /// What a drill rehearses.
-#[derive(
-    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, strum::IntoStaticStr,
-)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[derive(strum::EnumString, strum::IntoStaticStr)]
 #[strum(serialize_all = "snake_case")]
+#[strum(parse_err_ty = InvalidKeyword, parse_err_fn = invalid_kind)]
 pub enum DrillKind {
     /// Injects a fault on the primary.
     Failover,
@@ -42,21 +40,16 @@ impl DrillKind {
     }
 }
 
-impl FromStr for DrillKind {
-    type Err = InvalidKeyword;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let found = Self::ALL.into_iter().find(|kind| kind.as_str() == text);
-        found.ok_or_else(|| InvalidKeyword::new("drill", text, "failover, restore or site"))
-    }
+fn invalid_kind(text: &str) -> InvalidKeyword {
+    InvalidKeyword::new("drill", text, "failover, restore or site")
 }
 
 /// The fault that a failover drill injects on the primary.
-#[derive(
-    Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, strum::IntoStaticStr,
-)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
+#[derive(strum::EnumString, strum::IntoStaticStr)]
 #[strum(serialize_all = "kebab-case")]
+#[strum(parse_err_ty = InvalidKeyword, parse_err_fn = invalid_fault)]
 pub enum DrillFault {
     /// The postmaster is killed with `SIGKILL`.
     KillPostgres,
@@ -81,14 +74,12 @@ impl DrillFault {
     }
 }
 
-impl FromStr for DrillFault {
-    type Err = InvalidKeyword;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let found = Self::ALL.into_iter().find(|fault| fault.as_str() == text);
-        let expected = "kill-postgres, stop-renewals or drop-replication";
-        found.ok_or_else(|| InvalidKeyword::new("fault", text, expected))
-    }
+fn invalid_fault(text: &str) -> InvalidKeyword {
+    InvalidKeyword::new(
+        "fault",
+        text,
+        "kill-postgres, stop-renewals or drop-replication",
+    )
 }
 
 /// Who asked for which drill.

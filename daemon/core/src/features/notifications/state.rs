@@ -8,6 +8,8 @@ use serde::{Deserialize, Serialize};
 /// The severity of an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
+#[derive(strum::IntoStaticStr)]
+#[strum(serialize_all = "lowercase")]
 pub enum Severity {
     /// A routine event.
     Info,
@@ -23,11 +25,7 @@ impl Severity {
 
     /// Returns the name used in the configuration and in payloads.
     pub fn as_str(self) -> &'static str {
-        match self {
-            Severity::Info => "info",
-            Severity::Warning => "warning",
-            Severity::Critical => "critical",
-        }
+        self.into()
     }
 }
 
@@ -44,6 +42,8 @@ impl FromStr for Severity {
 /// The kind of receiver, which operators give as the format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
+#[derive(strum::IntoStaticStr)]
+#[strum(serialize_all = "lowercase")]
 pub enum Service {
     /// Any receiver of JSON.
     Json,
@@ -69,13 +69,7 @@ impl Service {
 
     /// Returns the name of its format.
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Json => "json",
-            Self::Slack => "slack",
-            Self::Pagerduty => "pagerduty",
-            Self::Opsgenie => "opsgenie",
-            Self::Jsm => "jsm",
-        }
+        self.into()
     }
 
     /// The URL that all its customers share. A service that has one needs a key.

@@ -1,8 +1,6 @@
 //! What is known about corruption in each member's data directory.
 
 use std::collections::BTreeMap;
-use std::fmt;
-use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
@@ -15,6 +13,9 @@ const RETRY_AFTER_MS: u64 = 60_000;
 /// The setting `corruption_policy`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
+#[derive(strum::Display, strum::EnumString)]
+#[strum(serialize_all = "lowercase")]
+#[strum(parse_err_ty = InvalidKeyword, parse_err_fn = invalid_policy)]
 pub enum CorruptionPolicy {
     /// Report the member and avoid it.
     #[default]
@@ -23,25 +24,8 @@ pub enum CorruptionPolicy {
     Repair,
 }
 
-impl FromStr for CorruptionPolicy {
-    type Err = InvalidKeyword;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        match text {
-            "alert" => Ok(Self::Alert),
-            "repair" => Ok(Self::Repair),
-            _ => Err(InvalidKeyword::new("policy", text, "alert or repair")),
-        }
-    }
-}
-
-impl fmt::Display for CorruptionPolicy {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Alert => "alert",
-            Self::Repair => "repair",
-        })
-    }
+fn invalid_policy(text: &str) -> InvalidKeyword {
+    InvalidKeyword::new("policy", text, "alert or repair")
 }
 
 /// The replicated part. Log indexes order scrubs and findings without comparing clocks.

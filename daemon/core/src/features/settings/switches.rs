@@ -12,6 +12,8 @@ use crate::base::InvalidKeyword;
 /// Which HTTP requests need a client certificate signed by the CA.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
+#[derive(strum::Display, strum::EnumString)]
+#[strum(serialize_all = "lowercase")]
 pub enum HttpClientAuth {
     /// No request.
     #[default]
@@ -20,16 +22,6 @@ pub enum HttpClientAuth {
     Writes,
     /// All requests.
     All,
-}
-
-impl HttpClientAuth {
-    fn as_str(self) -> &'static str {
-        match self {
-            Self::None => "none",
-            Self::Writes => "writes",
-            Self::All => "all",
-        }
-    }
 }
 
 settings_group! {
@@ -156,18 +148,11 @@ pub(super) const NETWORKS: Type<Option<Vec<String>>> = Type {
 pub(super) const REQUESTS: Type<Option<HttpClientAuth>> = Type {
     name: "`none`, `writes` or `all`",
     suffix: "",
-    parse: |text| {
-        let all = [
-            HttpClientAuth::None,
-            HttpClientAuth::Writes,
-            HttpClientAuth::All,
-        ];
-        match all.into_iter().find(|it| it.as_str() == text) {
-            None => Err(InvalidKeyword::new("value", text, "none, writes or all").into()),
-            found => Ok(found),
-        }
+    parse: |text| match text.parse() {
+        Ok(scope) => Ok(Some(scope)),
+        Err(_) => Err(InvalidKeyword::new("value", text, "none, writes or all").into()),
     },
-    value: |scope| scope.map_or(Value::Unset, |it| Value::Text(it.as_str().to_owned())),
+    value: |scope| scope.map_or(Value::Unset, |it| Value::Text(it.to_string())),
 };
 
 #[cfg(test)]

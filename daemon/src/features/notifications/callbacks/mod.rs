@@ -31,7 +31,8 @@ use transitions::TransitionTracker;
 use worker::{CallbackQueue, Worker};
 
 /// The role passed to a callback, using Patroni's names.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "lowercase")]
 pub enum Role {
     /// The server is the primary, or was when it stopped.
     Primary,
@@ -44,11 +45,7 @@ pub enum Role {
 impl Role {
     /// Returns Patroni's name for the role.
     pub fn as_str(self) -> &'static str {
-        match self {
-            Role::Primary => "primary",
-            Role::Replica => "replica",
-            Role::Demoted => "demoted",
-        }
+        self.into()
     }
 }
 

@@ -2,8 +2,6 @@
 //!
 //! Running and recent runs are replicated, so a new leader neither repeats nor skips one.
 
-use std::str::FromStr;
-
 use serde::{Deserialize, Serialize};
 
 use crate::base::InvalidKeyword;
@@ -274,6 +272,9 @@ impl BackupRun {
 /// The depth of a scheduled verification. Each level includes the previous ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[derive(strum::EnumString, strum::IntoStaticStr)]
+#[strum(serialize_all = "lowercase")]
+#[strum(parse_err_ty = InvalidKeyword, parse_err_fn = invalid_level)]
 pub enum VerifyLevel {
     /// Checks every object of the backup.
     Files,
@@ -289,33 +290,14 @@ pub enum VerifyLevel {
 impl VerifyLevel {
     /// The name used in settings.
     pub fn as_str(self) -> &'static str {
-        match self {
-            VerifyLevel::Files => "files",
-            VerifyLevel::Archive => "archive",
-            VerifyLevel::Start => "start",
-            VerifyLevel::Replay => "replay",
-        }
+        self.into()
     }
 }
 
-impl FromStr for VerifyLevel {
-    type Err = InvalidKeyword;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        [
-            VerifyLevel::Files,
-            VerifyLevel::Archive,
-            VerifyLevel::Start,
-            VerifyLevel::Replay,
-        ]
-        .into_iter()
-        .find(|level| level.as_str() == text)
-        .ok_or_else(|| {
-            InvalidKeyword::new(
-                "verification level",
-                text,
-                "files, archive, start or replay",
-            )
-        })
-    }
+fn invalid_level(text: &str) -> InvalidKeyword {
+    InvalidKeyword::new(
+        "verification level",
+        text,
+        "files, archive, start or replay",
+    )
 }

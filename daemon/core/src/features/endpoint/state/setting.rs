@@ -21,6 +21,8 @@ const MAX_NAMES: usize = 8;
 /// Where an address of the endpoint leads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
+#[derive(strum::IntoStaticStr)]
+#[strum(serialize_all = "lowercase")]
 pub enum AddressKind {
     /// To PgBouncer on any database host.
     Pooler,
@@ -38,11 +40,7 @@ impl AddressKind {
 
     /// The name in output, metrics and units.
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Pooler => "pooler",
-            Self::Primary => "primary",
-            Self::Read => "read",
-        }
+        self.into()
     }
 
     /// What precedes `vip` and `name` in the setting.

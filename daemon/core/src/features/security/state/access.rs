@@ -1,8 +1,6 @@
 //! Roles, and the named tokens and client certificates that have one.
 
 use std::collections::BTreeMap;
-use std::fmt;
-use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
@@ -27,6 +25,9 @@ pub fn is_join_token(name: &str) -> bool {
 /// A set of permitted operations. Every role includes the viewer's, and admin includes all.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
+#[derive(strum::Display, strum::EnumString, strum::IntoStaticStr)]
+#[strum(serialize_all = "kebab-case")]
+#[strum(parse_err_ty = UnknownRole, parse_err_fn = unknown_role)]
 pub enum Role {
     /// Reads the status, the history and the settings.
     Viewer,
@@ -52,19 +53,7 @@ impl Role {
 
     /// The name used on the command line and in the API.
     pub fn as_str(self) -> &'static str {
-        match self {
-            Role::Viewer => "viewer",
-            Role::Operator => "operator",
-            Role::BackupOperator => "backup-operator",
-            Role::DrOperator => "dr-operator",
-            Role::Admin => "admin",
-        }
-    }
-}
-
-impl fmt::Display for Role {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.as_str())
+        self.into()
     }
 }
 
@@ -73,13 +62,8 @@ impl fmt::Display for Role {
 #[error("unknown role, expected viewer, operator, backup-operator, dr-operator or admin")]
 pub struct UnknownRole;
 
-impl FromStr for Role {
-    type Err = UnknownRole;
-
-    fn from_str(text: &str) -> Result<Role, UnknownRole> {
-        let mut roles = Role::ALL.into_iter();
-        roles.find(|role| role.as_str() == text).ok_or(UnknownRole)
-    }
+fn unknown_role(_: &str) -> UnknownRole {
+    UnknownRole
 }
 
 /// The role of one credential.

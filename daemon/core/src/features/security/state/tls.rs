@@ -9,6 +9,8 @@ use crate::base::{MemberName, NodeId};
 /// How far built-in TLS is enforced. Members work together only while their modes are adjacent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
+#[derive(strum::IntoStaticStr)]
+#[strum(serialize_all = "lowercase")]
 pub enum TlsMode {
     /// There is no CA.
     #[default]
@@ -22,11 +24,7 @@ pub enum TlsMode {
 impl TlsMode {
     /// The name used in the API.
     pub fn as_str(self) -> &'static str {
-        match self {
-            TlsMode::Off => "off",
-            TlsMode::Prefer => "prefer",
-            TlsMode::Require => "require",
-        }
+        self.into()
     }
 }
 

@@ -35,6 +35,8 @@ impl AuditChain {
 /// How a request ended.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
+#[derive(strum::IntoStaticStr)]
+#[strum(serialize_all = "lowercase")]
 pub enum AuditOutcome {
     /// The request succeeded.
     Succeeded,
@@ -54,14 +56,7 @@ pub enum AuditOutcome {
 impl AuditOutcome {
     /// The stored name. It is part of the hash.
     pub fn as_str(self) -> &'static str {
-        match self {
-            AuditOutcome::Succeeded => "succeeded",
-            AuditOutcome::Accepted => "accepted",
-            AuditOutcome::Failed => "failed",
-            AuditOutcome::Unknown => "unknown",
-            AuditOutcome::Refused => "refused",
-            AuditOutcome::Lost => "lost",
-        }
+        self.into()
     }
 }
 
