@@ -9,13 +9,13 @@ use cluster_host::{error_chain, manual};
 use cluster_postgres::datadir::mounts;
 use clusterd::config::load_record::LoadRecord;
 use clusterd::config::loaded::FixedValues;
-use clusterd::config::{self, Config, LogFormat};
+use clusterd::config::{self, Config};
 use clusterd::features::adoption::{self, Mode};
 use clusterd::features::security::certificates::checks::Review;
 use clusterd::runtime::signals::{self, ReloadRequests};
 use clusterd::runtime::{self, forget, guard_unit, pid1, startup};
 use clusterd::sys::reexec::{Reexec, is_reexecuted};
-use clusterd::sys::telemetry::{self, Style, Telemetry};
+use clusterd::sys::telemetry::{self, Telemetry};
 use clusterd::sys::{tasks, timers};
 use clusterd_guard::privileges::{self, Account};
 use tokio::signal::unix::{SignalKind, signal};
@@ -294,12 +294,8 @@ fn serve(
 ) -> anyhow::Result<()> {
     clusterd_guard::sys::release_large_allocations();
     clusterd_guard::sys::share_one_arena();
-    let style = match config.log.format {
-        LogFormat::Text => Style::Text,
-        LogFormat::Json => Style::Json,
-    };
     let log = &config.log;
-    let telemetry = Telemetry::start(style, &log.level, config.name.as_str(), &log.fields)?;
+    let telemetry = Telemetry::start(log.format, &log.level, config.name.as_str(), &log.fields)?;
     cluster_host::tls::install_provider();
     let mode = match takeover_request {
         TakeoverRequest::TakeOver { .. } => adoption::mode(&config)?,

@@ -13,7 +13,7 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::IntoResponse;
 use cluster_core::cluster::command::COMMAND_VERSION;
 use cluster_core::{Cause, Command, StampedCommand, apply};
-use clusterd::config::{WebhookConfig, WebhookFormat};
+use clusterd::config::{Service, WebhookConfig};
 use clusterd::features::notifications::webhooks;
 use clusterd::features::notifications::webhooks::payload::Severity;
 use clusterd::features::status::job_store::JobStore;
@@ -78,7 +78,7 @@ async fn handle_request(
 fn hook(url: String, least: Severity) -> WebhookConfig {
     WebhookConfig {
         name: "told".to_owned(),
-        format: WebhookFormat::Json,
+        format: Service::Json,
         url,
         key: Some(clusterd::config::Secret::new("known")),
         min_severity: least,
@@ -266,10 +266,10 @@ async fn the_last_rejected_event_finds_out_that_the_endpoint_works_again() {
 #[tokio::test]
 async fn a_redirect_or_a_wrong_key_does_not_lose_the_event() {
     for (format, first_answer) in [
-        (WebhookFormat::Json, StatusCode::MOVED_PERMANENTLY),
-        (WebhookFormat::Json, StatusCode::FOUND),
-        (WebhookFormat::Json, StatusCode::UNAUTHORIZED),
-        (WebhookFormat::Pagerduty, StatusCode::BAD_REQUEST),
+        (Service::Json, StatusCode::MOVED_PERMANENTLY),
+        (Service::Json, StatusCode::FOUND),
+        (Service::Json, StatusCode::UNAUTHORIZED),
+        (Service::Pagerduty, StatusCode::BAD_REQUEST),
     ] {
         let (endpoint, url) = Endpoint::open(&[first_answer, StatusCode::OK]).await;
         let world = World::new(board("a", primary()));

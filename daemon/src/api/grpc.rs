@@ -1,4 +1,4 @@
-//! The state of the gRPC handlers. Each feature implements its services for it.
+//! The state of the gRPC and HTTP handlers. Each feature implements its services for it.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use crate::reconcile::local_status::{FailoverForecast, ValidateSettings};
 use crate::sys::secret::ClusterSecret;
 use crate::sys::tls::Tls;
 
-/// State shared by the gRPC handlers. The server's `Dependencies` and `Options` describe the fields.
+/// State shared by the handlers. The server's `Dependencies` and `Options` describe the fields.
 pub(crate) struct GrpcState {
     pub cluster: ClusterHandle,
     pub lease: Arc<dyn LeaseView>,
@@ -34,4 +34,5 @@ pub(crate) struct GrpcState {
     pub enrollment: Option<Enrollment>,
     pub secret: ClusterSecret,
     pub tls: Tls,
+    pub headers: axum::http::HeaderMap,
 }

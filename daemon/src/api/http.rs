@@ -7,25 +7,23 @@
 //! and HEAD on a health check endpoint return only a status code. Unlike in Patroni, HEAD and
 //! OPTIONS on other paths behave like GET.
 
-use std::sync::Arc;
-
 use axum::extract::{Query as AxumQuery, Request};
-use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
+use axum::http::{HeaderValue, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse as _, Response};
 use cluster_host::clock::wall_clock;
 
-use super::handle::ClusterHandle;
+use super::grpc::GrpcState;
 use super::reply::HttpReply;
 use crate::api::access::attribute;
 use crate::api::headers::common_headers;
 use crate::api::listener::Connection;
 use crate::features::endpoint::dsn::DsnRole;
-use crate::features::history::events::{Start, Subscribers};
+use crate::features::history::events::Start;
 use crate::features::history::http::server_sent;
 use crate::features::status::health::Query;
 use crate::features::status::page;
 use crate::fencing::lease::LeaseView;
-use crate::reconcile::local_status::{FailoverForecast, LocalStatus, ValidateSettings};
+use crate::reconcile::local_status::LocalStatus;
 
 /// Maximum size of a request body, in bytes.
 const BODY_LIMIT: usize = 64 * 1024;
@@ -33,37 +31,13 @@ const BODY_LIMIT: usize = 64 * 1024;
 /// Default number of past events sent to a new subscriber of `/events`.
 const DEFAULT_EVENT_COUNT: u64 = 50;
 
-/// State shared by the HTTP handlers.
-pub struct HttpState {
-    /// Reads the local status and proposes commands.
-    pub cluster: ClusterHandle,
-    /// The event subscribers, shared with the gRPC API.
-    pub subscribers: Subscribers,
-    /// The local view of the lease.
-    pub lease: Arc<dyn LeaseView>,
-    /// Predicts the outcome of a failover.
-    pub forecast: Arc<dyn FailoverForecast>,
-    /// Validates settings against PostgreSQL on every member.
-    pub validator: Arc<dyn ValidateSettings>,
-    /// Configured headers added to every response; they override the built-in ones.
-    pub headers: HeaderMap,
-    /// The listeners' certificates, for their expiry metrics.
-    pub tls: crate::sys::tls::Tls,
-    /// The handoff operations.
-    pub(crate) handoffs: crate::features::sites::handoff::report::HandoffContext,
-    /// Examines the surviving WAL.
-    pub(crate) surveyor: crate::features::quorum_recovery::surveyor::Surveyor,
-    /// The snapshot files on this member.
-    pub snapshots: crate::features::snapshots::ops::SnapshotStore,
-}
-
 pub(super) fn query_of(uri: &Uri) -> Query {
     AxumQuery::<Vec<(String, String)>>::try_from_uri(uri)
         .map(|AxumQuery(pairs)| Query(pairs))
         .unwrap_or_default()
 }
 
-impl HttpState {
+impl GrpcState {
     /// Handles `/events`. Starts after the `Last-Event-ID` header or the `after` parameter if
     /// given, otherwise with the last `limit` events.
     pub(super) fn events(&self, request: &Request, epoch: u64) -> Response {

@@ -15,7 +15,7 @@ use crate::peer::handshake::{self, Content, Credential, Precheck};
 use crate::raft::membership::{IdentityOffer, JoinHandler, Joiner};
 use crate::raft::results::Refusal;
 use crate::raft::transport::append_stream::NO_REPLY;
-use crate::raft::transport::inbox::{Inbox, Incoming};
+use crate::raft::transport::inbox::Inbox;
 use crate::raft::transport::locator;
 use crate::raft::transport::method::Method;
 use crate::raft::types::Identity;
@@ -82,23 +82,8 @@ impl RaftService {
         } else {
             credential.verify(&call, &message)?;
         }
-        let incoming = Incoming {
-            method,
-            cluster_id: message.cluster_id,
-            generation: message.generation,
-            from: message.from,
-            to: message.to,
-            mark: message.mark.unwrap_or_default().into(),
-            seen: message.seen.unwrap_or_default().into(),
-            payload: message.payload,
-        };
-        let outgoing = self.inbox.handle(incoming).await.map_err(refusal_status)?;
-        Ok(v1::RaftReply {
-            from: outgoing.from,
-            mark: Some(outgoing.mark.into()),
-            seen: Some(outgoing.seen.into()),
-            payload: outgoing.payload,
-        })
+        let reply = self.inbox.handle(method, message).await;
+        reply.map_err(refusal_status)
     }
 
     /// Handles the messages of a stream concurrently, until it ends or a message is rejected.

@@ -12,7 +12,8 @@ use axum::routing::{MethodRouter, any};
 use cluster_core::features::planned_work::state::schedule::ScheduleSlot;
 use cluster_host::clock::wall_clock;
 
-use super::http::{HttpState, actor, dsn, is_https, query_of, read_body};
+use super::grpc::GrpcState;
+use super::http::{actor, dsn, is_https, query_of, read_body};
 use super::reply::{HttpReply, unsupported};
 use crate::api::metrics;
 use crate::features::planned_work::http::schedule;
@@ -22,7 +23,7 @@ use crate::features::status;
 use crate::features::status::health::{Health, is_alive};
 use crate::reconcile::local_status::LocalStatus;
 
-type Methods = MethodRouter<Arc<HttpState>>;
+type Methods = MethodRouter<Arc<GrpcState>>;
 
 /// Returns the handlers of each first path segment. As in Patroni, a method without a handler is
 /// treated like an unknown path, so there is no 405 response.
@@ -55,8 +56,8 @@ fn routes() -> Vec<(&'static str, Methods)> {
 }
 
 /// Builds the router for the HTTP API.
-pub(crate) fn router(http: Arc<HttpState>) -> Router {
-    let mut router: Router<Arc<HttpState>> = Router::new();
+pub(crate) fn router(http: Arc<GrpcState>) -> Router {
+    let mut router: Router<Arc<GrpcState>> = Router::new();
     for (path, methods) in routes() {
         router = router
             .route(path, methods.clone())
@@ -88,7 +89,7 @@ fn with_one_leading_slash(uri: &Uri) -> Option<Uri> {
 }
 
 async fn add_configured_headers(
-    State(http): State<Arc<HttpState>>,
+    State(http): State<Arc<GrpcState>>,
     mut response: Response,
 ) -> Response {
     for (name, value) in &http.headers {
@@ -99,15 +100,15 @@ async fn add_configured_headers(
 
 /// A request, with the local status at the time of its arrival.
 struct Call {
-    http: Arc<HttpState>,
+    http: Arc<GrpcState>,
     status: Arc<LocalStatus>,
     request: Request,
 }
 
-impl FromRequest<Arc<HttpState>> for Call {
+impl FromRequest<Arc<GrpcState>> for Call {
     type Rejection = Infallible;
 
-    async fn from_request(request: Request, http: &Arc<HttpState>) -> Result<Call, Infallible> {
+    async fn from_request(request: Request, http: &Arc<GrpcState>) -> Result<Call, Infallible> {
         Ok(Call {
             http: Arc::clone(http),
             status: http.cluster.local_status(),

@@ -17,7 +17,7 @@ use super::grpc::GrpcState;
 use super::handle::ClusterHandle;
 use super::listener::{self, Listener, Routes};
 use super::options::Options;
-use super::{audit, http, limits, peer, routes};
+use super::{audit, limits, peer, routes};
 use crate::features::backups::jobs::base_backup::Backups;
 use crate::features::endpoint::grpc::poolers;
 use crate::features::history::events::Subscribers;
@@ -74,19 +74,34 @@ pub struct Dependencies {
 }
 
 impl Dependencies {
-    fn surveyor(&self, cluster: &ClusterHandle) -> Surveyor {
-        Surveyor {
-            context: self.handoffs(cluster),
-            recoverer: self.recoverer.clone(),
-        }
-    }
-
-    fn handoffs(&self, cluster: &ClusterHandle) -> HandoffContext {
-        HandoffContext {
+    fn state(&self, options: &Options) -> GrpcState {
+        let cluster = ClusterHandle::new(self.local_status.clone(), Arc::clone(&self.propose));
+        let handoffs = HandoffContext {
             cluster: cluster.clone(),
             lease: Arc::clone(&self.lease),
             upstream: self.upstream.clone(),
             upstream_archive: self.upstream_archive.clone(),
+        };
+        GrpcState {
+            surveyor: Surveyor {
+                context: handoffs.clone(),
+                recoverer: self.recoverer.clone(),
+            },
+            handoffs,
+            cluster,
+            lease: Arc::clone(&self.lease),
+            local: Arc::clone(&self.local),
+            validator: Arc::clone(&self.validator),
+            forecast: Arc::clone(&self.forecast),
+            backups: self.backups.clone(),
+            restores: self.restores.clone(),
+            snapshots: self.snapshots.clone(),
+            subscribers: Subscribers::new(self.local_status.clone()),
+            audit: self.audit.clone(),
+            enrollment: options.access.enrollment.clone(),
+            secret: options.secret.clone(),
+            tls: options.tls.clone(),
+            headers: options.headers.clone(),
         }
     }
 }
@@ -190,31 +205,17 @@ impl Listeners {
         deps: Dependencies,
         shutdown: watch::Receiver<bool>,
     ) -> Result<(), Error> {
-        let cluster = ClusterHandle::new(deps.local_status.clone(), Arc::clone(&deps.propose));
-        let subscribers = Subscribers::new(deps.local_status.clone());
-        let log = deps.audit.clone();
+        let state = Arc::new(deps.state(&options));
         let protect = |router: Router, protocol: Protocol| {
-            let gate = Gate::new(&options, &cluster, protocol);
-            with_middleware(router, gate, log.clone(), protocol)
-        };
-        let state = http::HttpState {
-            handoffs: deps.handoffs(&cluster),
-            surveyor: deps.surveyor(&cluster),
-            cluster: cluster.clone(),
-            subscribers: subscribers.clone(),
-            lease: Arc::clone(&deps.lease),
-            forecast: Arc::clone(&deps.forecast),
-            validator: Arc::clone(&deps.validator),
-            headers: options.headers.clone(),
-            tls: options.tls.clone(),
-            snapshots: deps.snapshots.clone(),
+            let gate = Gate::new(&options, &state.cluster, protocol);
+            with_middleware(router, gate, state.audit.clone(), protocol)
         };
         let http_routes = Routes {
-            router: protect(routes::router(Arc::new(state)), Protocol::Http),
+            router: protect(routes::router(Arc::clone(&state)), Protocol::Http),
             // Not a layer, because `Router::layer` runs after routing.
             rewrite: routes::collapse_leading_slashes,
         };
-        let routers = grpc_routers(&options, deps, cluster.clone(), subscribers);
+        let routers = grpc_routers(&options, deps, &state);
         let (all, admin_only) = Box::pin(routers).await?;
         let grpc_routes = Routes::from(protect(all, Protocol::Grpc));
         let mut listeners = vec![
@@ -251,9 +252,9 @@ fn with_middleware(router: Router, gate: Gate, log: AuditLog, protocol: Protocol
 async fn grpc_routers(
     options: &Options,
     deps: Dependencies,
-    cluster: ClusterHandle,
-    subscribers: Subscribers,
+    state: &Arc<GrpcState>,
 ) -> Result<(Router, Router), Error> {
+    let cluster = state.cluster.clone();
     let (reporter, health) = tonic_health::server::health_reporter();
     reporter
         .set_serving::<v1::peer_server::PeerServer<peer::PeerService>>()
@@ -287,23 +288,6 @@ async fn grpc_routers(
         cli: deps.restores.as_ref().map(|planner| planner.cli.clone()),
         running: tokio::sync::Mutex::default(),
     };
-    let state = Arc::new(GrpcState {
-        handoffs: deps.handoffs(&cluster),
-        surveyor: deps.surveyor(&cluster),
-        cluster: cluster.clone(),
-        lease: Arc::clone(&deps.lease),
-        local: deps.local,
-        validator: deps.validator,
-        forecast: deps.forecast,
-        backups: deps.backups,
-        restores: deps.restores,
-        snapshots: deps.snapshots,
-        subscribers,
-        audit: deps.audit,
-        enrollment: options.access.enrollment.clone(),
-        secret: options.secret.clone(),
-        tls: options.tls.clone(),
-    });
     let sites = v1::sites_server::SitesServer::new(sites::SiteService {
         pairing: crate::features::sites::pairing::SitePairing {
             cluster: cluster.clone(),
@@ -312,7 +296,7 @@ async fn grpc_routers(
             roles: deps.replication_roles,
         },
     });
-    let shared = || Arc::clone(&state);
+    let shared = || Arc::clone(state);
     let admin = v1::admin_server::AdminServer::from_arc(shared());
     let mut routes = RoutesBuilder::default();
     routes

@@ -4,33 +4,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use cluster_core::features::notifications::state::Service;
-pub use cluster_core::features::notifications::state::Severity;
+pub use cluster_core::features::notifications::state::{Service, Severity};
 use cluster_host::Secret;
-
-/// The payload format of a webhook.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum WebhookFormat {
-    /// The event in the format of `/events`.
-    Json,
-    /// PagerDuty Events API v2.
-    Pagerduty,
-    /// Opsgenie Alert API, which Jira Service Management also serves.
-    Opsgenie,
-    /// A message for Slack, or for a chat that accepts the same.
-    Slack,
-}
-
-impl From<Service> for WebhookFormat {
-    fn from(service: Service) -> Self {
-        match service {
-            Service::Json => Self::Json,
-            Service::Slack => Self::Slack,
-            Service::Pagerduty => Self::Pagerduty,
-            Service::Opsgenie | Service::Jsm => Self::Opsgenie,
-        }
-    }
-}
 
 /// An HTTP endpoint that receives events.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,7 +13,7 @@ pub struct WebhookConfig {
     /// The name used in the log.
     pub name: String,
     /// The payload format.
-    pub format: WebhookFormat,
+    pub format: Service,
     /// The endpoint URL.
     pub url: String,
     /// The service's API key, or a bearer token for the `json` format.

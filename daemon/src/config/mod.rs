@@ -41,12 +41,13 @@ use cluster_postgres::PostgresOptions;
 use ipnet::IpNet;
 
 use super::raft::ListedMember;
+use super::sys::telemetry::LogFormat;
 use super::sys::tls::{SourceCas, Tls};
 pub use cluster_host::Secret;
 use file::ConfigFile;
 pub use integrations::{
     BackupConfig, CallbackCommand, LocalPgbouncer, MirrorTarget, PgbouncerConfig, ReadRepository,
-    Severity, WebhookConfig, WebhookFormat,
+    Service, Severity, WebhookConfig,
 };
 
 /// Looks up an environment variable.
@@ -237,15 +238,6 @@ pub struct GuardConfig {
     pub watchdog: Option<PathBuf>,
     /// The timeout set on the watchdog device; zero keeps the device's default.
     pub watchdog_timeout: Duration,
-}
-
-/// The format of log lines.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LogFormat {
-    /// Human-readable text.
-    Text,
-    /// One JSON object per line.
-    Json,
 }
 
 /// Logging.

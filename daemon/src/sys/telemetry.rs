@@ -42,7 +42,7 @@ const RECENT_BYTES: usize = 512 * 1024;
 
 /// Log line format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Style {
+pub enum LogFormat {
     /// Human-readable text.
     Text,
     /// One JSON object per line.
@@ -145,7 +145,7 @@ impl Telemetry {
     /// # Errors
     /// The level is invalid, or logging is already set up.
     pub fn start(
-        style: Style,
+        style: LogFormat,
         level: &str,
         member: &str,
         fields: &BTreeMap<String, String>,
@@ -263,7 +263,7 @@ pub fn print_error(error: impl fmt::Display) {
 
 /// Formats one event.
 struct LineFormatter {
-    style: Style,
+    style: LogFormat,
     member: String,
     extra_fields: Vec<(String, String)>,
     epoch: Arc<AtomicU64>,
@@ -368,8 +368,8 @@ where
         };
         let mut text = String::new();
         match self.style {
-            Style::Text => line.write_text(&mut Writer::new(&mut text))?,
-            Style::Json => line.write_json(&mut Writer::new(&mut text))?,
+            LogFormat::Text => line.write_text(&mut Writer::new(&mut text))?,
+            LogFormat::Json => line.write_json(&mut Writer::new(&mut text))?,
         }
         writer.write_str(&escape(&text))
     }
@@ -482,7 +482,7 @@ mod tests {
         }
     }
 
-    fn logged(style: Style, write: impl FnOnce(&Telemetry)) -> String {
+    fn logged(style: LogFormat, write: impl FnOnce(&Telemetry)) -> String {
         let sink = Sink::default();
         let epoch = Arc::new(AtomicU64::new(0));
         let (filter, handle) = reload::Layer::new(parse_level("info").expect("a level"));
@@ -509,7 +509,7 @@ mod tests {
 
     #[test]
     fn a_json_line_carries_member_epoch_and_every_field() {
-        let text = logged(Style::Json, |telemetry| {
+        let text = logged(LogFormat::Json, |telemetry| {
             telemetry.set_epoch(7);
             tracing::warn!(
                 reason = "primary-silent",
@@ -529,7 +529,7 @@ mod tests {
 
     #[test]
     fn a_text_line_stays_one_line() {
-        let text = logged(Style::Text, |_| {
+        let text = logged(LogFormat::Text, |_| {
             tracing::info!(why = "a b", epoch = 3_u64, "one\ntwo")
         });
         assert_eq!(text.lines().count(), 1, "{text}");
@@ -553,7 +553,7 @@ mod tests {
             ("clusterd::postgres::conf=debug", false),
             ("clusterd::raft=debug", false),
         ] {
-            let text = logged(Style::Text, |telemetry| {
+            let text = logged(LogFormat::Text, |telemetry| {
                 telemetry.set_level(filter).expect("a filter");
                 tracing::debug!(target: concat!("cluster_postgres", "::wal"), "read");
             });
@@ -564,7 +564,7 @@ mod tests {
 
     #[test]
     fn log_level_changes_at_runtime() {
-        let text = logged(Style::Text, |telemetry| {
+        let text = logged(LogFormat::Text, |telemetry| {
             tracing::debug!("before");
             telemetry.set_level("debug").expect("a level");
             tracing::debug!("after");
@@ -603,7 +603,7 @@ mod tests {
             let old = dir.path().join(format!("clusterd.{day}.log"));
             std::fs::write(old, "old").expect("written");
         }
-        logged(Style::Text, |telemetry| {
+        logged(LogFormat::Text, |telemetry| {
             let mut files = telemetry.files.clone();
             files.write_all(b"before\n").expect("never fails");
             telemetry.write_files(dir.path(), 2).expect("writable");

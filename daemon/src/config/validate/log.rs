@@ -1,8 +1,9 @@
 //! Validates `[log]`.
 
+use super::super::LogConfig;
 use super::super::file::ConfigFile;
-use super::super::{LogConfig, LogFormat};
 use super::Validator;
+use crate::sys::telemetry::LogFormat;
 
 /// The built-in fields of every log line.
 const RESERVED_FIELDS: [&str; 7] = [

@@ -32,7 +32,7 @@ impl Validator<'_> {
             "" => Service::Json,
             text => self.keyword(&key_of("format"), text, &formats),
         };
-        let (format, default_url) = (service.into(), service.default_url());
+        let default_url = service.default_url();
         let url = table.url.clone().or(default_url.map(str::to_owned));
         let url = url.unwrap_or_default();
         self.valid(&key_of("url"), WebhookConfig::check_url(&url));
@@ -53,7 +53,7 @@ impl Validator<'_> {
         let min_severity = self.keyword(&key_of("least"), text, &severities);
         WebhookConfig {
             name: table.name.clone(),
-            format,
+            format: service,
             url,
             key,
             min_severity,

@@ -9,7 +9,8 @@ use serde_json::json;
 
 use super::ops;
 use crate::api::error::OpError;
-use crate::api::http::{HttpState, actor, read_body};
+use crate::api::grpc::GrpcState;
+use crate::api::http::{actor, read_body};
 use crate::api::reply::{HttpReply, status_code, unsupported};
 
 /// Unknown fields are refused, because a misspelled `dry_run` must not inject a fault.
@@ -26,7 +27,7 @@ struct Params {
     dry_run: bool,
 }
 
-impl HttpState {
+impl GrpcState {
     /// Handles every method on `/drills`. The permission table answers paths below it.
     pub(crate) async fn drills(&self, request: Request) -> HttpReply {
         let is_cancel = match *request.method() {

@@ -24,47 +24,12 @@ use super::network::TransportContext;
 use crate::raft::membership::{GroupStatus, JoinHandler};
 use crate::raft::results::Refusal;
 use crate::raft::storage::codec::{self, CodecError};
-use crate::raft::storage::mark::StoreMark;
 use crate::raft::storage::state_machine::AppliedState;
 use crate::raft::types::{Raft, TypeConfig};
 use crate::sys::secret::ClusterSecret;
 
 /// The maximum number of nodes whose refusals are logged; more than any group has.
 const MAX_LOGGED_REFUSALS: usize = 64;
-
-/// An incoming Raft message.
-#[derive(Clone, Debug)]
-pub struct Incoming {
-    /// The RPC method.
-    pub method: Method,
-    /// The target cluster.
-    pub cluster_id: String,
-    /// The target cluster's generation.
-    pub generation: u64,
-    /// The sender's node id.
-    pub from: u64,
-    /// The recipient's node id.
-    pub to: u64,
-    /// The sender's store mark.
-    pub mark: StoreMark,
-    /// The latest mark that the sender has seen from this member.
-    pub seen: StoreMark,
-    /// The encoded openraft message.
-    pub payload: Vec<u8>,
-}
-
-/// The reply to a Raft message.
-#[derive(Clone, Debug)]
-pub struct Outgoing {
-    /// This member's node id.
-    pub from: u64,
-    /// This member's store mark.
-    pub mark: StoreMark,
-    /// The latest mark that this member has seen from the caller.
-    pub seen: StoreMark,
-    /// The encoded openraft response.
-    pub payload: Vec<u8>,
-}
 
 /// The receiving side of the Raft transport. It exists before Raft starts; clones share their
 /// state.
@@ -156,21 +121,25 @@ impl Inbox {
     /// # Errors
     ///
     /// [`Refusal`].
-    pub async fn handle(&self, incoming: Incoming) -> Result<Outgoing, Refusal> {
+    pub async fn handle(
+        &self,
+        method: Method,
+        incoming: v1::RaftRequest,
+    ) -> Result<v1::RaftReply, Refusal> {
         let attached = self.attached()?;
-        if let Err(refusal) = attached.check(&incoming) {
+        if let Err(refusal) = attached.check(method, &incoming) {
             self.log_once(incoming.from, &refusal);
             return Err(refusal);
         }
-        let payload = attached.dispatch(&incoming).await?;
+        let payload = attached.dispatch(method, &incoming).await?;
         let links = &attached.links;
         if let Some(cause) = links.failure.cause() {
             return Err(Refusal::Failed(cause));
         }
-        Ok(Outgoing {
+        Ok(v1::RaftReply {
             from: links.identity.node_id,
-            mark: links.store.mark(),
-            seen: links.seen.of(incoming.from),
+            mark: Some(links.store.mark().into()),
+            seen: Some(links.seen.of(incoming.from).into()),
             payload,
         })
     }
@@ -237,7 +206,7 @@ impl Attached {
         Ok(())
     }
 
-    fn check(&self, incoming: &Incoming) -> Result<(), Refusal> {
+    fn check(&self, method: Method, incoming: &v1::RaftRequest) -> Result<(), Refusal> {
         self.check_sender(&incoming.cluster_id, incoming.generation, incoming.from)?;
         let own = self.links.identity.node_id;
         if incoming.to != own {
@@ -247,11 +216,12 @@ impl Attached {
             )));
         }
         self.links
-            .check_own_mark(incoming.from, incoming.seen)
+            .check_own_mark(incoming.from, incoming.seen.unwrap_or_default().into())
             .map_err(|error| Refusal::Failed(error.to_string()))?;
-        self.links.seen.record(incoming.from, incoming.mark);
+        let mark = incoming.mark.unwrap_or_default();
+        self.links.seen.record(incoming.from, mark.into());
         self.links.quorum_monitor.called(incoming.from);
-        if incoming.method == Method::Vote {
+        if method == Method::Vote {
             self.check_vote(incoming.from)?;
         }
         Ok(())
@@ -296,9 +266,13 @@ impl Attached {
         Ok(())
     }
 
-    async fn dispatch(&self, incoming: &Incoming) -> Result<Vec<u8>, Refusal> {
+    async fn dispatch(
+        &self,
+        method: Method,
+        incoming: &v1::RaftRequest,
+    ) -> Result<Vec<u8>, Refusal> {
         let stopped = |error: &dyn std::fmt::Display| Refusal::Unavailable(error.to_string());
-        match incoming.method {
+        match method {
             Method::AppendStream => {
                 let message: AppendEntriesRequest<TypeConfig> = self.decode(incoming)?;
                 let vote = message.vote;
@@ -339,7 +313,10 @@ impl Attached {
 
     /// Decodes the payload. An authenticated peer that sends unknown content runs a newer version;
     /// ignoring it could make the state diverge, so this member stops.
-    fn decode<T: Serialize + DeserializeOwned>(&self, incoming: &Incoming) -> Result<T, Refusal> {
+    fn decode<T: Serialize + DeserializeOwned>(
+        &self,
+        incoming: &v1::RaftRequest,
+    ) -> Result<T, Refusal> {
         codec::from_json(&incoming.payload).map_err(|error: CodecError| {
             let cause = format!(
                 "could not decode a Raft message from node {}: {error}; run the same \

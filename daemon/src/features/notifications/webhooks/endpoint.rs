@@ -8,7 +8,7 @@ use reqwest::header::{LOCATION, RETRY_AFTER};
 use reqwest::{Client, Response, StatusCode, Url, redirect};
 
 use super::payload::{Source, body};
-use crate::config::{Severity, WebhookConfig, WebhookFormat};
+use crate::config::{Service, Severity, WebhookConfig};
 use crate::reconcile::local_status::LocalStatus;
 
 /// The timeout of one request.
@@ -164,11 +164,11 @@ impl Endpoint {
             .header("content-type", "application/json")
             .body(body.to_owned());
         let request = match self.hook.format {
-            WebhookFormat::Opsgenie => request.header("authorization", format!("GenieKey {key}")),
-            WebhookFormat::Json | WebhookFormat::Slack if !key.is_empty() => {
-                request.bearer_auth(key)
+            Service::Opsgenie | Service::Jsm => {
+                request.header("authorization", format!("GenieKey {key}"))
             }
-            WebhookFormat::Json | WebhookFormat::Slack | WebhookFormat::Pagerduty => request,
+            Service::Json | Service::Slack if !key.is_empty() => request.bearer_auth(key),
+            Service::Json | Service::Slack | Service::Pagerduty => request,
         };
         request.send().await
     }
@@ -184,7 +184,7 @@ impl Endpoint {
             .and_then(|value| value.to_str().ok())
             .and_then(|value| retry_after(value, SystemTime::now()));
         // PagerDuty's key is part of the body, so a wrong one makes the event itself look invalid.
-        let is_wrong_key = self.hook.format == WebhookFormat::Pagerduty
+        let is_wrong_key = self.hook.format == Service::Pagerduty
             && status == StatusCode::BAD_REQUEST
             && mentions_routing_key(response).await;
         let rejected = |is_fault| Outcome::Rejected {

@@ -6,8 +6,8 @@ use cluster_core::{ChangeKind, Detail, EventKind, PrimaryChange};
 use cluster_proto::v1;
 use serde_json::{Value, json};
 
+use crate::config::Service;
 pub use crate::config::Severity;
-use crate::config::WebhookFormat;
 use crate::features::history::events::{content, json as event_json, time as event_time};
 
 // Field limits. The services count characters; counting bytes is safe for any definition of one.
@@ -151,7 +151,7 @@ fn dedup_key(source: Source<'_>, event: &v1::Event) -> String {
 
 /// Returns the path to append to the webhook's URL, and the request body.
 pub fn body(
-    format: WebhookFormat,
+    format: Service,
     routing_key: &str,
     source: Source<'_>,
     event: &v1::Event,
@@ -176,7 +176,7 @@ pub fn body(
         None => summary.clone(),
     };
     match format {
-        WebhookFormat::Json => {
+        Service::Json => {
             let mut body = with_change(event);
             body["id"] = json!(event_id(source, event));
             body["cluster"] = json!(source.cluster);
@@ -188,11 +188,11 @@ pub fn body(
             }
             (String::new(), body)
         }
-        WebhookFormat::Slack => (
+        Service::Slack => (
             String::new(),
             json!({ "text": chat_text(source, event, &summary) }),
         ),
-        WebhookFormat::Pagerduty => {
+        Service::Pagerduty => {
             let action = if resolves(event) {
                 "resolve"
             } else {
@@ -215,7 +215,7 @@ pub fn body(
             });
             (String::new(), body)
         }
-        WebhookFormat::Opsgenie if resolves(event) => {
+        Service::Opsgenie | Service::Jsm if resolves(event) => {
             let path = format!("/{}/close?identifierType=alias", dedup_key(source, event));
             let body = json!({
                 "source": truncate(source.cluster, OPSGENIE_SOURCE),
@@ -223,7 +223,7 @@ pub fn body(
             });
             (path, body)
         }
-        WebhookFormat::Opsgenie => {
+        Service::Opsgenie | Service::Jsm => {
             let priority = match severity {
                 "critical" => "P1",
                 "warning" => "P3",
@@ -365,9 +365,9 @@ mod tests {
 
     #[test]
     fn pagerduty_trigger_and_resolve_share_one_key() {
-        let payload = |sent: &v1::Event| body(WebhookFormat::Pagerduty, "R1", SOURCE, sent).1;
+        let payload = |sent: &v1::Event| body(Service::Pagerduty, "R1", SOURCE, sent).1;
         let lost = event("revoked", "primary-silent");
-        let (_, begin) = body(WebhookFormat::Pagerduty, "R1", OUTAGE, &lost);
+        let (_, begin) = body(Service::Pagerduty, "R1", OUTAGE, &lost);
         let end = payload(&event("activated", ""));
         assert_eq!(begin["event_action"], "trigger");
         assert_eq!(begin["routing_key"], "R1");
@@ -387,18 +387,17 @@ mod tests {
         let [start, end] =
             ["problem-started", "problem-ended"].map(|what| event(what, "daemon: <!channel>"));
         assert_eq!(severity(&end, &[]), Severity::Warning);
-        let [opened, closed] =
-            [&start, &end].map(|it| body(WebhookFormat::Pagerduty, "", SOURCE, it).1);
+        let [opened, closed] = [&start, &end].map(|it| body(Service::Pagerduty, "", SOURCE, it).1);
         assert_eq!(opened["dedup_key"], "c1-daemon-m1");
         assert_eq!(closed["dedup_key"], opened["dedup_key"]);
         assert_eq!(closed["event_action"], "resolve");
-        let chat = body(WebhookFormat::Slack, "", SOURCE, &end).1;
+        let chat = body(Service::Slack, "", SOURCE, &end).1;
         assert_eq!(chat, json!({ "text": "main: &lt;!channel&gt;" }));
     }
 
     #[test]
     fn opsgenie_gets_an_alert_it_can_close() {
-        let payload = |sent: &v1::Event| body(WebhookFormat::Opsgenie, "", OUTAGE, sent);
+        let payload = |sent: &v1::Event| body(Service::Opsgenie, "", OUTAGE, sent);
         let (path, begin) = payload(&event("revoked", &"x".repeat(200)));
         assert_eq!(
             (path.as_str(), begin["priority"].as_str()),
@@ -415,10 +414,10 @@ mod tests {
         for filler in ["x", "é", "🐘", "\u{1}"] {
             let mut long = event("backup-failed", &filler.repeat(300_000));
             long.who = long.reason.clone();
-            let (_, alert) = body(WebhookFormat::Pagerduty, "R1", SOURCE, &long);
+            let (_, alert) = body(Service::Pagerduty, "R1", SOURCE, &long);
             assert!(length(&alert["payload"]["summary"]) <= 1024);
             assert!(alert.to_string().len() < 512_000);
-            let (_, alert) = body(WebhookFormat::Opsgenie, "", SOURCE, &long);
+            let (_, alert) = body(Service::Opsgenie, "", SOURCE, &long);
             assert!(length(&alert["message"]) <= 130);
             assert!(length(&alert["description"]) <= 15_000);
             let details = alert["details"].as_object().expect("an object");
@@ -437,11 +436,7 @@ mod tests {
             change: Some(&change),
             ..OUTAGE
         };
-        for format in [
-            WebhookFormat::Json,
-            WebhookFormat::Pagerduty,
-            WebhookFormat::Opsgenie,
-        ] {
+        for format in [Service::Json, Service::Pagerduty, Service::Opsgenie] {
             for what in ["released", "activated"] {
                 let (_, sent) = body(format, "", source, &event(what, ""));
                 assert!(sent.to_string().contains("60123"), "{sent}");
@@ -456,20 +451,15 @@ mod tests {
             ..SOURCE
         };
         let sent = event("backup-failed", "");
-        let (_, plain) = body(WebhookFormat::Json, "", second, &sent);
+        let (_, plain) = body(Service::Json, "", second, &sent);
         assert_eq!(plain["id"], "c1-17-1");
-        let (_, alert) = body(WebhookFormat::Pagerduty, "", second, &sent);
+        let (_, alert) = body(Service::Pagerduty, "", second, &sent);
         assert_eq!(alert["dedup_key"], "c1-17-1");
     }
 
     #[test]
     fn plain_json_payload_has_event_and_cluster() {
-        let (_, body) = body(
-            WebhookFormat::Json,
-            "",
-            SOURCE,
-            &event("paused", "root@db1"),
-        );
+        let (_, body) = body(Service::Json, "", SOURCE, &event("paused", "root@db1"));
         assert_eq!(body["id"], "c1-17");
         assert_eq!(body["severity"], "warning");
         assert_eq!(body["what"], "paused");

@@ -35,7 +35,7 @@ pub(crate) fn resolve(
     for (name, setting) in &state.settings.webhooks {
         let hook = secrets.webhook(&setting.id).map(|secret| WebhookConfig {
             name: name.clone(),
-            format: setting.format.into(),
+            format: setting.format,
             url: secret.url,
             key: secret.key.map(Secret::new),
             min_severity: setting.min_severity,

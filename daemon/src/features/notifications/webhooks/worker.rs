@@ -79,7 +79,7 @@ impl Worker {
         self.positions
             .send_modify(|positions| position = positions.resume(self.name(), state));
         let mut queue = Queue::after(position, self.endpoint.hook.min_severity);
-        queue.is_chat = self.endpoint.hook.format == crate::config::WebhookFormat::Slack;
+        queue.is_chat = self.endpoint.hook.format == crate::config::Service::Slack;
         let mut backoff = Backoff::default();
         let mut attempt: Option<Attempt> = None;
         // The last event, if it was rejected, and when. It delays no other event, but until there
