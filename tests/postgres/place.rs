@@ -16,6 +16,7 @@ use cluster_postgres::{
     Upstream,
 };
 use cluster_tests::programs;
+use clusterd::fencing::guard_client::Guard;
 use clusterd::fencing::supervisor::GuardSupervisor;
 use clusterd_guard::clock::boottime_ns;
 use clusterd_guard::protocol::{Answer, Arm, FirstDeadline, Request};
@@ -23,6 +24,9 @@ use tempfile::TempDir;
 
 /// Long enough for a loaded machine, short enough for a test to end.
 pub const LIMIT: Duration = Duration::from_secs(60);
+
+/// The timeout of a request to the guard.
+pub const GUARD_LIMIT: Duration = Duration::from_secs(10);
 
 /// The password of all test roles, distinctive so that logs can be searched for it.
 pub const CANARY: &str = "canary:pass\\word";
@@ -62,6 +66,7 @@ pub struct Server {
     pub postgres: Postgres,
     pub port: u16,
     pub supervisor: Arc<GuardSupervisor>,
+    client: Guard,
     guard: GuardProcess,
     dir: TempDir,
 }
@@ -205,9 +210,10 @@ impl Server {
                 .stdin(Stdio::null())
                 .spawn()?,
         );
-        let supervisor = Arc::new(GuardSupervisor::new(socket.clone()));
+        let client = Guard::connect(socket.clone(), GUARD_LIMIT);
+        let supervisor = Arc::new(GuardSupervisor::new(client.clone()));
         let begin = Instant::now();
-        while supervisor.ask(Request::Status).await.is_err() {
+        while client.call(Request::Status).await.is_err() {
             if begin.elapsed() > LIMIT {
                 let log = std::fs::read_to_string(dir.path().join("guard.log"))?;
                 bail!("the guard does not answer: {log}");
@@ -220,6 +226,7 @@ impl Server {
             postgres,
             port,
             supervisor,
+            client,
             guard,
             dir,
         })
@@ -282,7 +289,7 @@ impl Server {
 
     /// Arms the guard with a lease that outlasts the test.
     pub async fn arm(&self, epoch: u64) -> Result<()> {
-        let Answer::Status(status) = self.supervisor.ask(Request::Status).await? else {
+        let Answer::Status(status) = self.client.call(Request::Status).await? else {
             bail!("no status");
         };
         let set_id = status.set.context("no server is running")?.set_id;
@@ -293,7 +300,7 @@ impl Server {
             valid_until_ns: until,
             kill_at_ns: until,
         };
-        self.supervisor.ask(Request::Arm(request)).await?;
+        self.client.call(Request::Arm(request)).await?;
         Ok(())
     }
 

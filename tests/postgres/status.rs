@@ -3,6 +3,8 @@
 use anyhow::Result;
 use cluster_core::{PostgresStatus, SyncQuorumId, TimelineId};
 use cluster_postgres::{ConfigInputs, DataDirKind, FENCE};
+use clusterd::fencing::guard_client::Guard;
+use clusterd::fencing::supervisor::GuardSupervisor;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -113,10 +115,8 @@ fn server_shutting_down_is_observed_as_stopping() {
 fn an_unreachable_guard_means_unknown() {
     on_every_major(|bin| async move {
         let a = Server::new(&bin, "a").await?;
-        let elsewhere = a.path().join("no.socket");
-        let supervisor = std::sync::Arc::new(clusterd::fencing::supervisor::GuardSupervisor::new(
-            elsewhere,
-        ));
+        let guard = Guard::connect(a.path().join("no.socket"), crate::place::GUARD_LIMIT);
+        let supervisor = std::sync::Arc::new(GuardSupervisor::new(guard));
         let other =
             cluster_postgres::Postgres::open(a.postgres.options().clone(), supervisor).await?;
         assert!(matches!(

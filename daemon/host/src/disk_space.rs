@@ -1,12 +1,11 @@
 //! Free disk space. A volume that cannot be measured is an error, never unlimited or full.
 
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use rustix::fs::{StatVfs, fstatvfs, statvfs};
+use rustix::fs::statvfs;
 
 use crate::error::failed_to;
 use crate::files::{self, if_resolves};
@@ -28,21 +27,12 @@ impl FreeSpace {
     /// Measures the volume that holds `path`, which must exist. The error names the path.
     pub fn of(path: &Path) -> io::Result<FreeSpace> {
         let volume = statvfs(path).map_err(|cause| failed_to(MEASURE, path, &cause.into()))?;
-        Ok(FreeSpace::new(&volume))
-    }
-
-    /// Measures the volume of an open file.
-    pub fn of_file(file: &File) -> io::Result<FreeSpace> {
-        Ok(FreeSpace::new(&fstatvfs(file)?))
-    }
-
-    fn new(volume: &StatVfs) -> FreeSpace {
         let has_limit = volume.f_files != 0;
-        FreeSpace {
+        Ok(FreeSpace {
             bytes: volume.f_bavail.saturating_mul(volume.f_frsize),
             inodes: if has_limit { volume.f_favail } else { u64::MAX },
             total_bytes: volume.f_blocks.saturating_mul(volume.f_frsize),
-        }
+        })
     }
 }
 

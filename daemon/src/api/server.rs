@@ -181,19 +181,6 @@ async fn open(key: &'static str, address: &str) -> Result<TcpListener, Error> {
         })
 }
 
-/// Binds both listeners and serves until `shutdown` is true.
-///
-/// # Errors
-/// A listener could not be bound or set up.
-pub async fn serve(
-    options: Options,
-    deps: Dependencies,
-    shutdown: watch::Receiver<bool>,
-) -> Result<(), Error> {
-    let listeners = Listeners::open(&options).await?;
-    listeners.serve(options, deps, shutdown).await
-}
-
 impl Listeners {
     /// Serves requests until `shutdown` is true.
     ///

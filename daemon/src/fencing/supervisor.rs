@@ -9,18 +9,14 @@ use async_trait::async_trait;
 use cluster_postgres::{Program, ServerProcess, StopMode, Supervisor, SupervisorError, ToolExit};
 use clusterd_guard::clock::boottime_ns;
 use clusterd_guard::protocol::{
-    Answer, Exit, FirstDeadline, Hello, Network, RefusalCode, Request, RunTool, StartPostmaster,
-    Status, StopMode as GuardStop, ToolStop,
+    Exit, FirstDeadline, Hello, Network, RefusalCode, Request, RunTool, StartPostmaster, Status,
+    StopMode as GuardStop, ToolStop,
 };
 
 use ipnet::IpNet;
 use tokio::time::{Instant, sleep};
 
 use super::guard_client::{Error as GuardError, Guard};
-
-/// The timeout of requests other than status and kill. Only a guard without real-time priority on a
-/// very busy host comes close to it.
-const LIMIT: Duration = Duration::from_secs(10);
 
 /// The timeout of a status request.
 const STATUS_LIMIT: Duration = Duration::from_millis(300);
@@ -52,24 +48,9 @@ impl From<GuardError> for SupervisorError {
 }
 
 impl GuardSupervisor {
-    /// Connects to the guard at `socket`. Must be called within the Tokio runtime.
-    pub fn new(socket: PathBuf) -> Self {
-        Self::with_guard(Guard::connect(socket, LIMIT))
-    }
-
     /// Shares an existing connection.
-    pub fn with_guard(guard: Guard) -> Self {
+    pub fn new(guard: Guard) -> Self {
         Self { guard }
-    }
-
-    /// The connection to the guard.
-    pub fn guard(&self) -> &Guard {
-        &self.guard
-    }
-
-    /// Sends one request and returns the reply.
-    pub async fn ask(&self, request: Request) -> Result<Answer, SupervisorError> {
-        Ok(self.guard.call(request).await?)
     }
 
     /// Kills PostgreSQL processes in our data directory that the guard did not start.

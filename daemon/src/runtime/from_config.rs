@@ -35,7 +35,7 @@ pub(super) async fn open_postgres(
 ) -> anyhow::Result<(Postgres, Arc<GuardSupervisor>, Guard)> {
     let options = config.postgres.context("a witness has no PostgreSQL")?;
     let guard = Guard::connect(config.guard.socket.clone(), limits::LOCAL);
-    let supervisor = Arc::new(GuardSupervisor::with_guard(guard.clone()));
+    let supervisor = Arc::new(GuardSupervisor::new(guard.clone()));
     let facade = Postgres::open(options, Arc::clone(&supervisor) as Arc<_>).await?;
     Ok((facade, supervisor, guard))
 }

@@ -64,8 +64,6 @@ impl Plan {
 /// What a restore need not fetch. By default it writes everything to an empty directory.
 #[derive(Clone, Debug, Default)]
 pub struct Scope {
-    /// The destination may hold data. Matching blocks are kept, and the rest is removed.
-    pub reuses_destination: bool,
     /// A data directory from which matching blocks are copied.
     pub donor: Option<PathBuf>,
     /// Entries of the destination that are left alone.
@@ -88,7 +86,8 @@ pub struct RestoreRequest<'a> {
     pub database: Option<u64>,
     /// The backup ID. Defaults to the newest backup that ended before the target.
     pub backup: Option<&'a str>,
-    /// The destination data directory.
+    /// The destination data directory. It may hold data: matching blocks are kept, and the rest is
+    /// removed.
     pub into: &'a Path,
     /// Follow this timeline instead of the one that the target implies.
     pub timeline: Option<TimelineId>,
@@ -115,9 +114,6 @@ pub async fn plan_with(
             // Fail before anything is written.
             repository.open_key(backup.database, key).await?;
         }
-    }
-    if !scope.reuses_destination {
-        require_empty(request.into)?;
     }
     let selection = Selection::of(repository, chosen, &scope.databases).await?;
     let tablespaces =
@@ -348,20 +344,6 @@ fn require_disk_space(plan: &Plan) -> Result<(), Error> {
     }
 }
 
-fn require_empty(into: &Path) -> Result<(), Error> {
-    match std::fs::read_dir(into) {
-        Ok(mut entries) => match entries.find(crate::local::dirs::is_content) {
-            None => Ok(()),
-            Some(_) => Err(Error::Refused(format!(
-                "could not restore into {}: the directory is not empty",
-                into.display()
-            ))),
-        },
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
-        Err(source) => Err(Error::file("read directory", into)(source)),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use cluster_core::{Epoch, Lsn, TimelineId};
@@ -483,13 +465,6 @@ mod tests {
                 .contains("no backup named c")
         );
         assert!(!into.exists());
-        std::fs::create_dir(&into).expect("made");
-        std::fs::write(into.join("PG_VERSION"), "15").expect("written");
-        assert!(
-            reason(Target::Latest, None, &into)
-                .await
-                .contains("not empty")
-        );
         let empty = tempfile::tempdir().expect("a directory");
         let nothing = Repository::open(&empty.path().display().to_string()).expect("opens");
         let refused = plan(

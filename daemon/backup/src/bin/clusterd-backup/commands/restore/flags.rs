@@ -97,7 +97,6 @@ impl Flags {
             tablespace_layout: TablespaceLayout::Standalone,
         };
         let scope = Scope {
-            reuses_destination: true,
             keep: OWN_ENTRIES.map(str::to_owned).to_vec(),
             databases: self.database.clone(),
             excluded,
