@@ -14,11 +14,11 @@ use crate::features::membership::{self, local};
 use crate::features::notifications::webhook;
 use crate::features::planned_work::args::MaintenanceCommand;
 use crate::features::planned_work::{cancel, maintenance, operations, schedule};
-use crate::features::security::args::audit::{Audit, AuditCommand};
+use crate::features::security::args::audit::AuditCommand;
 use crate::features::security::{access, audit, rotate, tls};
 use crate::features::sites::args::SiteCommand;
 use crate::features::sites::{self, handoff, standby_cluster};
-use crate::features::snapshots::args::{Snapshot, SnapshotCommand};
+use crate::features::snapshots::args::SnapshotCommand;
 use crate::features::status::{self, bundle, doctor, explain, logs, members, overview, wait};
 use crate::features::{
     backups, drills, quorum_recovery, restore, scrubs, settings, snapshots, upgrade,
@@ -29,19 +29,19 @@ use crate::{completions, demo};
 
 /// Whether the command only reads, and its answer depends on which member is the primary now.
 fn shows_current_state(command: &Command) -> bool {
-    match command {
+    matches!(
+        command,
         Command::List(_)
-        | Command::Topology(_)
-        | Command::Status(_)
-        | Command::Overview(_)
-        | Command::Doctor { .. }
-        | Command::Explain(_)
-        | Command::Dsn(_)
-        | Command::Query(_) => true,
-        Command::Dr(args) => matches!(args.command, DrCommand::Status(_)),
-        Command::Site(args) => matches!(args.command, SiteCommand::Status(_)),
-        _ => false,
-    }
+            | Command::Topology(_)
+            | Command::Status(_)
+            | Command::Overview(_)
+            | Command::Doctor { .. }
+            | Command::Explain(_)
+            | Command::Dsn(_)
+            | Command::Query(_)
+            | Command::Dr(DrCommand::Status(_))
+            | Command::Site(SiteCommand::Status(_))
+    )
 }
 
 /// Runs the command.
@@ -61,14 +61,14 @@ pub async fn run(arguments: Arguments) -> Result<(), CliError> {
         Command::Unmanage(args) => return Box::pin(unmanage::run(&global, args)).await,
         Command::Local(args) => return local::run(&global, args).await,
         Command::Endpoint(args) => {
-            return Box::pin(endpoint::commands::run(global, &args.command)).await;
+            return Box::pin(endpoint::commands::run(global, args)).await;
         }
-        Command::Snapshot(Snapshot {
-            command: SnapshotCommand::Restore(args),
-        }) => return Err(snapshots::commands::restore(args)),
-        Command::Audit(Audit {
-            command: AuditCommand::Verify { file: Some(file) },
-        }) => return audit::verify_file(file, global.output),
+        Command::Snapshot(SnapshotCommand::Restore(args)) => {
+            return Err(snapshots::commands::restore(args));
+        }
+        Command::Audit(AuditCommand::Verify { file: Some(file) }) => {
+            return audit::verify_file(file, global.output);
+        }
         _ => {}
     }
     let mut context = Context::new(global)?;
@@ -125,7 +125,7 @@ pub async fn run(arguments: Arguments) -> Result<(), CliError> {
                 .await
         }
         Command::Events(args) => events::run(&context, args).await,
-        Command::Audit(args) => Box::pin(audit::run(&context, &args.command)).await,
+        Command::Audit(args) => Box::pin(audit::run(&context, &args)).await,
         Command::History(args) if args.follow => {
             let events = Events {
                 verbose: args.verbose,
@@ -146,9 +146,9 @@ pub async fn run(arguments: Arguments) -> Result<(), CliError> {
         Command::Failover(args) => operations::failover(&context, &args).await,
         Command::DemoteCluster(args) => standby_cluster::demote(&context, &args).await,
         Command::PromoteCluster(args) => standby_cluster::promote(&context, &args).await,
-        Command::Site(args) => sites::commands::run(&context, &args.command).await,
-        Command::Tls(args) => Box::pin(tls::run(&context, &args.command)).await,
-        Command::Handoff(args) => Box::pin(handoff::run(&context, &args.command)).await,
+        Command::Site(args) => sites::commands::run(&context, &args).await,
+        Command::Tls(args) => Box::pin(tls::run(&context, &args)).await,
+        Command::Handoff(args) => Box::pin(handoff::run(&context, &args)).await,
         Command::Restart(args) => operations::restart(&context, &args).await,
         Command::Reload(args) => operations::reload(&context, &args).await,
         Command::Reinit(args) => operations::reinit(&context, &args).await,
@@ -156,12 +156,12 @@ pub async fn run(arguments: Arguments) -> Result<(), CliError> {
         Command::Resume(change) => operations::resume(&context, &change).await,
         Command::Cancel(args) => Box::pin(cancel::run(context, &args)).await,
         Command::Flush(args) => schedule::flush(&context, &args).await,
-        Command::Maintenance(args) => match args.command {
+        Command::Maintenance(args) => match args {
             MaintenanceCommand::On(args) => maintenance::on(&context, &args).await,
             MaintenanceCommand::Off(args) => maintenance::off(&context, &args).await,
         },
-        Command::Settings(args) => settings::commands::run(&context, &args.command).await,
-        Command::Members(args) => match args.command {
+        Command::Settings(args) => settings::commands::run(&context, &args).await,
+        Command::Members(args) => match args {
             MembersCommand::List => context.write(&membership::members::list(
                 &context.client.topology().await?,
                 context.paint,
@@ -170,16 +170,16 @@ pub async fn run(arguments: Arguments) -> Result<(), CliError> {
             MembersCommand::Remove(args) => membership::members::remove(&context, &args).await,
             MembersCommand::Replace(args) => membership::members::replace(&context, &args).await,
         },
-        Command::Secret(args) => Box::pin(rotate::run(&context, &args.command)).await,
-        Command::Webhook(args) => Box::pin(webhook::run(&context, &args.command)).await,
-        Command::Token(args) => Box::pin(access::token(&context, &args.command)).await,
-        Command::Access(args) => Box::pin(access::access(&context, &args.command)).await,
-        Command::Backup(args) => backups::commands::run(&context, &args.command).await,
+        Command::Secret(args) => Box::pin(rotate::run(&context, &args)).await,
+        Command::Webhook(args) => Box::pin(webhook::run(&context, &args)).await,
+        Command::Token(args) => Box::pin(access::token(&context, &args)).await,
+        Command::Access(args) => Box::pin(access::access(&context, &args)).await,
+        Command::Backup(args) => backups::commands::run(&context, &args).await,
         Command::Restore(args) => restore::commands::run(&context, &args).await,
         Command::Upgrade(args) => Box::pin(upgrade::commands::run(&context, &args)).await,
-        Command::Snapshot(args) => snapshots::commands::run(&context, &args.command).await,
-        Command::Dr(args) => match args.command {
-            DrCommand::Drill(args) => drills::commands::run(&context, &args.command).await,
+        Command::Snapshot(args) => snapshots::commands::run(&context, &args).await,
+        Command::Dr(args) => match args {
+            DrCommand::Drill(args) => drills::commands::run(&context, &args).await,
             DrCommand::Status(watch) => {
                 context
                     .show(watch, async |context| drills::status::status(context).await)

@@ -282,9 +282,7 @@ mod tests {
                 }
             }
             let parsed = Arguments::try_parse_from(words).expect(example);
-            if let cli::Command::Settings(settings) = parsed.command
-                && let SettingsCommand::Set(set) = settings.command
-            {
+            if let cli::Command::Settings(SettingsCommand::Set(set)) = parsed.command {
                 for text in &set.assignments {
                     let (key, value) = text.split_once('=').expect(example);
                     let (_, problems) = SettingsChange::read(&[Assignment {

@@ -7,20 +7,20 @@ use clap::{Parser, Subcommand};
 
 use self::help::TaskHelp as _;
 use crate::exit::EXIT_CODES_HELP;
-use crate::features::backups::args::Backup;
-use crate::features::drills::args::Dr;
+use crate::features::backups::args::BackupCommand;
+use crate::features::drills::args::DrCommand;
 use crate::features::endpoint::args::{Dsn, Query};
 use crate::features::history::args::{Events, History};
-use crate::features::membership::args::{Local, Members};
+use crate::features::membership::args::{Local, MembersCommand};
 use crate::features::planned_work::args::{
-    Cancel, Failover, Flush, Maintenance, Reinit, ReloadArgs, Restart, Switchover,
+    Cancel, Failover, Flush, MaintenanceCommand, Reinit, ReloadArgs, Restart, Switchover,
 };
 use crate::features::restore::args::Restore;
 use crate::features::scrubs::args::Scrub;
 use crate::features::security::args::{access, audit, secrets, tls};
-use crate::features::settings::args::Settings;
+use crate::features::settings::args::SettingsCommand;
 use crate::features::sites::args::{DemoteCluster, PromoteCluster, handoff};
-use crate::features::snapshots::args::Snapshot;
+use crate::features::snapshots::args::SnapshotCommand;
 use crate::features::status::args::{Bundle, Explain, List, StatusArgs, Wait};
 use crate::features::{endpoint, notifications, quorum_recovery, sites, status, upgrade};
 use crate::installer::args::{ImportPatroni, join};
@@ -87,7 +87,8 @@ pub enum Command {
     /// Show or follow cluster events, including who caused them
     Events(Events),
     /// List, export or verify the audit log of changes, downloads and refused requests
-    Audit(audit::Audit),
+    #[command(subcommand)]
+    Audit(audit::AuditCommand),
     /// Switch the primary role to the named standby, or to the best one
     Switchover(Switchover),
     /// Force a failover that would not happen automatically; may lose transactions
@@ -97,9 +98,11 @@ pub enum Command {
     /// Promote a standby cluster: stop following the other cluster and accept writes
     PromoteCluster(PromoteCluster),
     /// Hand off the database to this standby cluster after a disaster
-    Handoff(handoff::Handoff),
+    #[command(subcommand)]
+    Handoff(handoff::HandoffCommand),
     /// Pair two clusters at different sites, show their state and switch their roles
-    Site(sites::args::Site),
+    #[command(subcommand)]
+    Site(sites::args::SiteCommand),
     /// Restart PostgreSQL on members, one at a time
     Restart(Restart),
     /// Regenerate and reload the PostgreSQL configuration on members
@@ -115,9 +118,11 @@ pub enum Command {
     /// Cancel a scheduled switchover or restart
     Flush(Flush),
     /// Start or end maintenance of a member: not synchronous, promoted or load balanced
-    Maintenance(Maintenance),
+    #[command(subcommand)]
+    Maintenance(MaintenanceCommand),
     /// Show and change cluster settings: durability mode, zones, timing, parameters
-    Settings(Settings),
+    #[command(subcommand)]
+    Settings(SettingsCommand),
     /// Create a cluster on this host, or adopt its PostgreSQL server
     Init(installer::args::Init),
     /// Make this host a member of the cluster that a join string names
@@ -127,27 +132,35 @@ pub enum Command {
     /// Print a join string, with which new hosts can join for a limited time
     Invite(join::Invite),
     /// List, add, remove and replace members
-    Members(Members),
+    #[command(subcommand)]
+    Members(MembersCommand),
     /// Create, list and revoke named tokens, each with a role
-    Token(access::Token),
+    #[command(subcommand)]
+    Token(access::TokenCommand),
     /// Rotate the admin token or a database password on all members
-    Secret(secrets::Secret),
+    #[command(subcommand)]
+    Secret(secrets::SecretCommand),
     /// Send problems and events to a chat or a paging service
-    Webhook(notifications::args::Webhook),
+    #[command(subcommand)]
+    Webhook(notifications::args::WebhookCommand),
     /// Give roles to client certificates, and show who has access
-    Access(access::Access),
+    #[command(subcommand)]
+    Access(access::AccessCommand),
     /// Rebuild the cluster from its survivors after a majority is permanently lost
     Recover(quorum_recovery::args::Recover),
     /// Create, list, verify and prune base backups
-    Backup(Backup),
+    #[command(subcommand)]
+    Backup(BackupCommand),
     /// Upgrade PostgreSQL to a new major version; can be undone until confirmed
     Upgrade(upgrade::args::Upgrade),
     /// Restore the cluster to a point in time (PITR); can be undone until confirmed
     Restore(Restore),
     /// Create, download and restore snapshots (the whole cluster in one file)
-    Snapshot(Snapshot),
+    #[command(subcommand)]
+    Snapshot(SnapshotCommand),
     /// Check recovery objectives (RPO, RTO), run drills and write reports
-    Dr(Dr),
+    #[command(subcommand)]
+    Dr(DrCommand),
     /// Wait until the cluster reaches a given state
     Wait(Wait),
     /// Print a connection string for the cluster
@@ -155,9 +168,11 @@ pub enum Command {
     /// Run psql against a member (default: the primary)
     Query(Query),
     /// Give applications one address, with or without a pooler
-    Endpoint(endpoint::args::Endpoint),
+    #[command(subcommand)]
+    Endpoint(endpoint::args::EndpointCommand),
     /// Manage the built-in certificate authority and TLS
-    Tls(tls::Tls),
+    #[command(subcommand)]
+    Tls(tls::TlsCommand),
     /// Collect diagnostics from every member into a support bundle
     Bundle(Bundle),
     /// Show or follow the log of the PostgreSQL server on this host

@@ -53,14 +53,6 @@ pub struct Rollout {
     pub timeout: Duration,
 }
 
-/// Arguments of `backup`.
-#[derive(Clone, Debug, Args)]
-pub struct Backup {
-    /// The subcommand to run.
-    #[command(subcommand)]
-    pub command: BackupCommand,
-}
-
 /// Subcommands of `backup`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum BackupCommand {

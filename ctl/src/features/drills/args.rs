@@ -28,14 +28,6 @@ pub struct DrReport {
     pub until: Option<u64>,
 }
 
-/// Arguments of `dr`.
-#[derive(Clone, Debug, Args)]
-pub struct Dr {
-    /// The subcommand to run.
-    #[command(subcommand)]
-    pub command: DrCommand,
-}
-
 /// Disaster recovery subcommands.
 #[derive(Clone, Debug, Subcommand)]
 pub enum DrCommand {
@@ -43,18 +35,11 @@ pub enum DrCommand {
     /// breached
     Status(WatchArgs),
     /// Rehearse a failover, a restore or the promotion of a passive site, and record RTO and RPO
-    Drill(Drill),
+    #[command(subcommand)]
+    Drill(DrillCommand),
     /// Write an HTML and a JSON report that compare the objectives with real failovers, drills and
     /// restore tests
     Report(DrReport),
-}
-
-/// Arguments of `dr drill`.
-#[derive(Clone, Debug, Args)]
-pub struct Drill {
-    /// The subcommand to run.
-    #[command(subcommand)]
-    pub command: DrillCommand,
 }
 
 /// The subcommands of `dr drill`.

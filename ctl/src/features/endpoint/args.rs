@@ -12,14 +12,6 @@ use cluster_core::features::endpoint::state::setting::{self, InvalidEndpoint};
 use crate::options::ChangeArgs;
 use crate::units::parse_duration;
 
-/// Arguments of `endpoint`.
-#[derive(Clone, Debug, Args)]
-pub struct Endpoint {
-    /// The subcommand to run.
-    #[command(subcommand)]
-    pub command: EndpointCommand,
-}
-
 /// Subcommands of `endpoint`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum EndpointCommand {

@@ -27,14 +27,6 @@ pub struct Move {
     pub timeout: Duration,
 }
 
-/// Arguments of `members`.
-#[derive(Clone, Debug, Args)]
-pub struct Members {
-    /// The subcommand to run.
-    #[command(subcommand)]
-    pub command: MembersCommand,
-}
-
 /// Subcommands of `members`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum MembersCommand {

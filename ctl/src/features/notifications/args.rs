@@ -7,14 +7,6 @@ use cluster_core::features::notifications::state::{Service, Severity};
 
 use crate::options::ChangeArgs;
 
-/// Arguments of `webhook`.
-#[derive(Clone, Debug, Args)]
-pub struct Webhook {
-    /// The subcommand to run.
-    #[command(subcommand)]
-    pub command: WebhookCommand,
-}
-
 /// The subcommands of `webhook`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum WebhookCommand {

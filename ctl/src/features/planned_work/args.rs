@@ -72,14 +72,6 @@ pub struct Flush {
     pub change: ChangeArgs,
 }
 
-/// Arguments of `maintenance`.
-#[derive(Clone, Debug, Args)]
-pub struct Maintenance {
-    /// The subcommand to run.
-    #[command(subcommand)]
-    pub command: MaintenanceCommand,
-}
-
 /// Subcommands of `maintenance`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum MaintenanceCommand {

@@ -8,14 +8,6 @@ use cluster_core::features::settings::table::{KEY_PATTERNS, MEMBER_SETTINGS, SET
 use crate::help_entry::entry;
 use crate::options::ChangeArgs;
 
-/// Arguments of `settings`.
-#[derive(Clone, Debug, Args)]
-pub struct Settings {
-    /// The subcommand to run.
-    #[command(subcommand)]
-    pub command: SettingsCommand,
-}
-
 /// Subcommands of `settings`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum SettingsCommand {

@@ -6,14 +6,6 @@ use clap::{Args, Subcommand};
 
 use crate::options::WatchArgs;
 
-/// Arguments of `snapshot`.
-#[derive(Clone, Debug, Args)]
-pub struct Snapshot {
-    /// The subcommand to run.
-    #[command(subcommand)]
-    pub command: SnapshotCommand,
-}
-
 /// Subcommands of `snapshot`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum SnapshotCommand {

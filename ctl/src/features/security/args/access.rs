@@ -8,14 +8,6 @@ use cluster_core::features::security::state::access::Role;
 use crate::options::ChangeArgs;
 use crate::units::parse_duration;
 
-/// Arguments of `token`.
-#[derive(Clone, Debug, Args)]
-pub struct Token {
-    /// The subcommand to run.
-    #[command(subcommand)]
-    pub command: TokenCommand,
-}
-
 /// The subcommands of `token`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum TokenCommand {
@@ -56,14 +48,6 @@ pub struct RevokeToken {
     /// Dry run and reason.
     #[command(flatten)]
     pub change: ChangeArgs,
-}
-
-/// Arguments of `access`.
-#[derive(Clone, Debug, Args)]
-pub struct Access {
-    /// The subcommand to run.
-    #[command(subcommand)]
-    pub command: AccessCommand,
 }
 
 /// The subcommands of `access`.

@@ -5,14 +5,6 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use cluster_host::time::{InvalidTime, period_start};
 
-/// Arguments of `audit`.
-#[derive(Clone, Debug, Args)]
-pub struct Audit {
-    /// The subcommand to run.
-    #[command(subcommand)]
-    pub command: AuditCommand,
-}
-
 /// The subcommands of `audit`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum AuditCommand {

@@ -7,14 +7,6 @@ use cluster_host::shared_secrets::Kind;
 
 use crate::options::ChangeArgs;
 
-/// Arguments of `secret`.
-#[derive(Clone, Debug, Args)]
-pub struct Secret {
-    /// The subcommand to run.
-    #[command(subcommand)]
-    pub command: SecretCommand,
-}
-
 /// The subcommands of `secret`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum SecretCommand {

@@ -9,14 +9,6 @@ use cluster_core::features::security::state::access::Role;
 use crate::options::ChangeArgs;
 use crate::units::parse_duration;
 
-/// Arguments of `tls`.
-#[derive(Clone, Debug, Args)]
-pub struct Tls {
-    /// The subcommand to run.
-    #[command(subcommand)]
-    pub command: TlsCommand,
-}
-
 /// Subcommands of built-in TLS.
 #[derive(Clone, Debug, Subcommand)]
 pub enum TlsCommand {

@@ -8,14 +8,6 @@ use clap::{Args, Subcommand};
 use crate::options::{ChangeArgs, WatchArgs};
 use crate::units::parse_duration;
 
-/// Arguments of `handoff`.
-#[derive(Debug, Args)]
-pub struct Handoff {
-    /// The step to run.
-    #[command(subcommand)]
-    pub command: HandoffCommand,
-}
-
 /// The subcommands of `handoff`.
 #[derive(Debug, Subcommand)]
 pub enum HandoffCommand {

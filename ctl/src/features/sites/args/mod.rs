@@ -11,14 +11,6 @@ use clap::{Args, Subcommand};
 use crate::options::{ChangeArgs, WatchArgs};
 use crate::units::parse_duration;
 
-/// Arguments of `site`.
-#[derive(Clone, Debug, Args)]
-pub struct Site {
-    /// The subcommand to run.
-    #[command(subcommand)]
-    pub command: SiteCommand,
-}
-
 /// Site subcommands.
 #[derive(Clone, Debug, Subcommand)]
 pub enum SiteCommand {
