@@ -148,13 +148,6 @@ async fn configure(
     enroll::check_primary(&status).await?;
     let fetching = enroll::fetch_if_reachable(&client, &own, request(args.host.dry_run));
     let reply = Box::pin(fetching).await?;
-    // An older release ignores `is_other_site`.
-    if !reply.cluster_secret.is_empty() {
-        let active = &status.cluster;
-        return Err(refused(format!(
-            "{active} runs a release that cannot be paired over built-in TLS; upgrade it first"
-        )));
-    }
 
     let mut first = member::describe(&status, &reply, &own, Some(postgres))?;
     (first.cluster, first.members) = (cluster, vec![own.clone()]);

@@ -28,10 +28,6 @@ pub async fn dsn(context: &Context, args: Dsn) -> Result<(), CliError> {
             .iter()
             .filter_map(|it| it.parse().ok())
             .collect();
-        if servers.is_empty() {
-            let text = "the member's version prints only the default form; upgrade it first";
-            return Err(CliError::new(ExitKind::Refused, text));
-        }
         let is_direct_address = !args.pooled && response.servers == response.address.as_slice();
         let mut dsn = dsn::Dsn::new(
             servers,
