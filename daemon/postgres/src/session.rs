@@ -348,10 +348,10 @@ impl Sessions {
         Ok(Arc::new(session))
     }
 
-    /// A new session, or the shared one if the server refuses new connections.
+    /// A new session, or the shared one if new ones fail.
     pub(crate) async fn new_or_shared(&self) -> Result<Arc<Session>, Error> {
         match self.connect().await {
-            Err(error) if error.is_refusal() => self.shared().await,
+            Err(error) if !error.is_timeout() => self.shared().await,
             connected => connected.map(Arc::new),
         }
     }
