@@ -4,6 +4,7 @@
 //! does not use this crate.
 
 pub mod atomic_file;
+pub mod block_device;
 pub mod clock;
 pub mod config_files;
 pub mod debian;

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use cluster_backup::local::layout::Part;
+use cluster_host::block_device::completed_writes;
 use cluster_host::installation::VERSION_FILE;
 use tokio::time::{Instant, timeout};
 
@@ -211,12 +212,4 @@ impl Sessions {
 
 fn device_of(path: &Path) -> Option<u64> {
     Some(path.metadata().ok()?.dev())
-}
-
-/// The number of writes that a block device has completed. Source: the kernel's
-/// `Documentation/block/stat.rst`. `None` for a file system without a single device, such as NFS.
-fn completed_writes(device: u64) -> Option<u64> {
-    let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
-    let fields = fs::read_to_string(format!("/sys/dev/block/{major}:{minor}/stat")).ok()?;
-    fields.split_whitespace().nth(4)?.parse().ok()
 }
