@@ -224,24 +224,31 @@ impl ActionExecutor {
         Box::pin(self.run_rewind(&upstream, &plan.abandoned, plan.fork, context)).await
     }
 
-    /// The source has just accepted a replication connection, so a failure here is one of the rewind
-    /// itself, and repeated ones lead to a clone.
+    /// The source has just accepted a replication connection, so a failed query is a failure of the rewind
+    /// itself, and repeated ones lead to a clone. A slow checkpoint is not.
     async fn wait_for_source_checkpoint(
         &self,
         source: &Upstream,
         timeline: TimelineId,
     ) -> Result<(), Error> {
         let deadline = Instant::now() + SOURCE_CHECKPOINT_LIMIT;
-        let why = loop {
+        loop {
             match self.postgres.remote().checkpoint_timeline_of(source).await {
                 Ok(found) if found >= timeline => return Ok(()),
                 Ok(_) if Instant::now() < deadline => sleep(SOURCE_POLL_INTERVAL).await,
-                Ok(_) => break format!("the source has no checkpoint on timeline {timeline}"),
-                Err(error) => break format!("the rewind role cannot read the source: {error}"),
+                Ok(_) => {
+                    return Err(Error::TimedOut {
+                        what: "the checkpoint on the rewind source",
+                        limit: SOURCE_CHECKPOINT_LIMIT,
+                    });
+                }
+                Err(error) => {
+                    let why = format!("the rewind role cannot read the source: {error}");
+                    return Err(failed_to("rewind")(cluster_postgres::Error::NeedsClone {
+                        why,
+                    }));
+                }
             }
-        };
-        Err(failed_to("rewind")(cluster_postgres::Error::NeedsClone {
-            why,
-        }))
+        }
     }
 }
