@@ -24,7 +24,7 @@ use super::{Inspection, inspect_server};
 use crate::config::Config;
 use crate::raft::ClusterStore;
 
-/// How long the standby may take to replay its primary's last WAL.
+/// How long the replay of its primary's last WAL may make no progress.
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often its position is checked meanwhile.
 const VERIFY_INTERVAL: Duration = Duration::from_millis(100);
@@ -92,7 +92,7 @@ async fn wait_until_verified(
 ) -> anyhow::Result<Inspection> {
     let first = first_inspection.standby()?;
     let before = first.replayed;
-    let began = Instant::now();
+    let (mut replayed, mut advanced_at) = (before, Instant::now());
     loop {
         let latest = inspect_server(context.config).await?;
         // It is expected not to be streaming now, because its primary was stopped.
@@ -116,16 +116,23 @@ async fn wait_until_verified(
             follows_primary: is_own_timeline && standby.is_streaming
                 || follows_primary(&state, standby).await,
         };
+        // Beyond the primary's last WAL, replay could continue forever.
+        let is_behind = (state.ledger.entries.iter()).any(|it| it.fork > Some(replayed));
+        if is_behind && standby.replayed > replayed {
+            (replayed, advanced_at) = (standby.replayed, Instant::now());
+        }
         match check_wal(&state.ledger, standby, local) {
             WalCheck::Verified if standby.replayed > before => return Ok(latest),
             WalCheck::Diverged(reason) => {
                 bail!("the old standby {reason}; it was not changed {CLONE_HINT}")
             }
-            WalCheck::Verified | WalCheck::Pending if began.elapsed() > VERIFY_TIMEOUT => bail!(
-                "the old standby did not replay all of its primary's WAL within \
+            WalCheck::Verified | WalCheck::Pending if advanced_at.elapsed() > VERIFY_TIMEOUT => {
+                bail!(
+                    "the old standby did not replay all of its primary's WAL and made no progress for \
                  {VERIFY_TIMEOUT:?}, so its WAL could not be verified; it was not changed \
                  {CLONE_HINT}"
-            ),
+                )
+            }
             WalCheck::Verified | WalCheck::Pending => sleep(VERIFY_INTERVAL).await,
         }
     }

@@ -11,14 +11,14 @@ use cluster_core::base::wal::tail::WalTail;
 use cluster_core::features::failover::leader::could_replace_candidate;
 use cluster_core::{Epoch, Lsn, MemberName, PostgresStatus, SealReport, TimelineId};
 use cluster_postgres::Upstream;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::reconcile::actions::{
     ActionContext, ActionExecutor, ActionOutcome, DETACH_TIMEOUT, Error, POLL_INTERVAL, failed_to,
 };
 use crate::reconcile::observe::observe;
 
-/// Timeout for fetching the missing WAL from the most advanced sealed member; usually a short tail.
+/// How long fetching the missing WAL from the most advanced sealed member may make no progress.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(60);
 /// Replay resumes within this time once it is no longer paused or delayed; a paused startup process
 /// polls once a second.
@@ -193,21 +193,13 @@ impl ActionExecutor {
             .attach(upstream)
             .await
             .map_err(failed_to("fetch the missing WAL from another member"))?;
-        let fetched = context
-            .cancellable(timeout(FETCH_TIMEOUT, self.wait_until_replayed(until)))
-            .await;
+        let fetched = context.cancellable(self.wait_until_replayed(until)).await;
         // Detach in any case, so that no receiver is left and the end of WAL is verified again.
         self.postgres
             .detach(DETACH_TIMEOUT)
             .await
             .map_err(failed_to("stop receiving WAL"))?;
-        match fetched? {
-            Ok(fetched) => fetched.map(|()| ActionOutcome::Plain),
-            Err(_elapsed) => Err(Error::TimedOut {
-                what: "fetching the missing WAL from another member",
-                limit: FETCH_TIMEOUT,
-            }),
-        }
+        fetched?.map(|()| ActionOutcome::Plain)
     }
 
     /// Whether the source's server sends its WAL up to `until`. Otherwise it is read from its files.
@@ -224,8 +216,13 @@ impl ActionExecutor {
     }
 
     async fn wait_until_replayed(&self, until: Lsn) -> Result<(), Error> {
-        loop {
-            let observation = observe(&self.postgres, &self.guard).await;
+        let (mut position, mut deadline) = (None, Instant::now() + FETCH_TIMEOUT);
+        while Instant::now() < deadline {
+            let Ok(observation) =
+                timeout(FETCH_TIMEOUT, observe(&self.postgres, &self.guard)).await
+            else {
+                break;
+            };
             let PostgresStatus::Standby(standby) = observation.postgres else {
                 return Err(Error::Other("PostgreSQL is no longer a standby".to_owned()));
             };
@@ -237,7 +234,15 @@ impl ActionExecutor {
             {
                 return Ok(());
             }
+            let reached = Some((standby.replayed, standby.received));
+            if reached > position {
+                (position, deadline) = (reached, Instant::now() + FETCH_TIMEOUT);
+            }
             sleep(POLL_INTERVAL).await;
         }
+        Err(Error::TimedOut {
+            what: "waiting for more of the missing WAL from another member",
+            limit: FETCH_TIMEOUT,
+        })
     }
 }
