@@ -19,8 +19,8 @@ SELECT current_database() || '.' || oid::regclass::text FROM pg_class c \
 WHERE relpersistence = 'u' AND (relkind = 'r' OR relkind = 'S' AND NOT EXISTS (SELECT FROM pg_depend \
   WHERE classid = c.tableoid AND objid = c.oid AND deptype IN ('a', 'i'))) ORDER BY 1";
 
-const GIST_INDEXES: &str = "SELECT oid::regclass::text FROM pg_class WHERE relpersistence = 'u' \
-    AND relkind = 'i' AND relam = (SELECT oid FROM pg_am WHERE amname = 'gist')";
+const GIST_INDEXES: &str = "SELECT oid::regclass::text, pg_backend_pid() FROM pg_class \
+    WHERE relpersistence = 'u' AND relkind = 'i' AND relam = (SELECT oid FROM pg_am WHERE amname = 'gist')";
 
 const REINDEX_LIMIT: Duration = Duration::from_secs(24 * 3600);
 
@@ -95,7 +95,8 @@ impl Postgres {
             let session = self.sessions().connect_to(&database, REINDEX_LIMIT).await?;
             for row in session.query(REINDEX_LIMIT, GIST_INDEXES, &[]).await? {
                 let statement = format!("REINDEX INDEX {}", row.get::<_, Text>(0).0);
-                session.batch(REINDEX_LIMIT, &statement).await?;
+                let rebuilt = session.batch(REINDEX_LIMIT, &statement);
+                self.watch_progress(Some(row.get(1)), rebuilt).await?;
             }
         }
         Ok(())

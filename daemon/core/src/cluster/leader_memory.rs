@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::progress::ProgressMemory;
 use super::report::ReceivedReport;
 use super::state::ClusterState;
 use super::view::{ClusterView, FLAPPING_WINDOW};
@@ -23,6 +24,7 @@ pub struct LeaderMemory {
     observed_at: BootTime,
     ended: Option<(Epoch, BootTime)>,
     requests: BTreeMap<RequestId, (Step, BootTime)>,
+    progress: ProgressMemory,
     /// When another member was last asked to take over.
     pub elect_asked: Option<BootTime>,
     grants: Vec<BootTime>,
@@ -76,6 +78,7 @@ impl LeaderMemory {
         if state.granted().is_some_and(|it| it.fork.is_none()) {
             self.promoting_at = Some(stamp);
         }
+        self.progress.observe(state, reports, now);
         self.note_changes(state, stamp, now);
     }
 
@@ -171,6 +174,7 @@ impl LeaderMemory {
                 .is_some_and(|(lease, at)| granter.has_led_for(at, lease)),
             recent_grants: &recent,
             request_ages: &request_ages,
+            progress_ages: &self.progress.ages(now),
             upgrade_age: now.since(self.upgrade_changed.1),
             site: SiteView {
                 unchanged_for: now.since(self.site_changed.1),

@@ -16,6 +16,7 @@ pub mod member_memory;
 pub mod operations;
 pub mod outcome;
 pub mod pacing;
+pub mod progress;
 pub mod reason;
 pub mod report;
 pub mod retry;

@@ -14,6 +14,8 @@ use crate::features::sites::state::SiteView;
 /// limit, a leader that stalls now and then would never time out a dead member.
 const RECONNECTION_LEASES: u32 = 3;
 
+static NO_PROGRESS: BTreeMap<MemberName, Duration> = BTreeMap::new();
+
 /// The input of the leader's control loop.
 #[derive(Clone, Debug)]
 pub struct ClusterView<'a> {
@@ -60,6 +62,8 @@ pub struct ClusterView<'a> {
     pub recent_grants: &'a [Duration],
     /// For each open request, the time since this leader first saw it in its current step.
     pub request_ages: &'a BTreeMap<crate::base::RequestId, Duration>,
+    /// The time since each member last made progress with slow work. See [`Self::stalled_for`].
+    pub progress_ages: &'a BTreeMap<MemberName, Duration>,
     /// The leader's wall clock in Unix milliseconds, never used for safety. `None` disables
     /// scheduled actions.
     pub wall_unix_ms: Option<u64>,
@@ -101,6 +105,7 @@ impl<'a> ClusterView<'a> {
             previous_lease_settled: false,
             recent_grants: &[],
             request_ages,
+            progress_ages: &NO_PROGRESS,
             wall_unix_ms: None,
             site: SiteView::default(),
             upgrade_age: Duration::ZERO,
@@ -123,6 +128,17 @@ impl<'a> ClusterView<'a> {
         };
         let seen = self.reports.get(member);
         seen.map_or(waited, |seen| seen.age.min(waited))
+    }
+
+    /// The part of a step's `age` since one of the `members` that it waits for last made progress.
+    pub fn stalled_for<'m>(
+        &self,
+        age: Duration,
+        members: impl IntoIterator<Item = &'m MemberName>,
+    ) -> Duration {
+        let members = members.into_iter();
+        let ages = members.filter_map(|name| self.progress_ages.get(name));
+        ages.copied().fold(age, Duration::min)
     }
 
     /// Whether the member's latest report shows suspected or confirmed corruption.

@@ -10,6 +10,7 @@ mod keywords;
 mod membership;
 mod operations;
 mod planned_work;
+mod progress;
 mod quorum_recovery;
 mod replication;
 mod restore;

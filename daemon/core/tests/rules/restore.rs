@@ -1,6 +1,9 @@
 //! In-place restore: only the restored copy counts, and the earlier data counts again after an
 //! undo.
 
+use std::time::Duration;
+
+use cluster_core::features::restore::leader::awaited;
 use cluster_core::features::restore::state::{RestoreSpec, RestoreTarget, RestoredCopy};
 use cluster_core::{
     Applied, ClusterState, Command, Epoch, Generation, Incarnation, Lsn, PostgresStatus, Rejected,
@@ -256,4 +259,23 @@ fn undo_is_refused_when_no_member_has_pre_restore_data() {
     let c = fixture.reports.get_mut(&name("c")).expect("c");
     c.age = std::time::Duration::from_secs(60);
     assert!(undo_obstacle(&fixture).is_some_and(|error| error.ends_with("unreachable: c")));
+}
+
+#[test]
+fn an_undo_waits_for_a_member_while_it_makes_progress() {
+    let mut state = opened();
+    must_apply(&mut state, undo());
+    revoke(&mut state);
+    must_apply(&mut state, turn());
+    let mut fixture = Fixture::at(state);
+    fixture.report("c").health.restore.keeps_previous_data = Some(id());
+    for (seconds, waits) in [(59, true), (60, false)] {
+        fixture.advanced("c", seconds);
+        let reason = fixture.with_view(&[], |view| {
+            let mut view = view.clone();
+            view.ended_age = Duration::from_secs(600);
+            awaited(&view)
+        });
+        assert_eq!(reason.is_some(), waits);
+    }
 }

@@ -11,8 +11,8 @@ use cluster_core::features::upgrade::state::{
     Converted, Upgrade, UpgradeFindings, UpgradeSpec, UpgradeStage,
 };
 use cluster_core::{
-    Action, ClusterView, Command, Epoch, Health, Incarnation, Lsn, MemberView, PostgresStatus,
-    RequestId, Verdict, decide_member,
+    Action, Cause, ClusterView, Command, Epoch, Health, Incarnation, Lsn, MemberView,
+    PostgresStatus, RequestId, Verdict, decide_member,
 };
 
 use crate::cluster::{commit, must_apply, name, revoke, set};
@@ -84,6 +84,7 @@ fn stage_after(fixture: &Fixture, seconds: u64) -> Option<UpgradeStage> {
     let verdict = fixture.with_view(&[], |view| {
         advance(&ClusterView {
             upgrade_age,
+            ended_age: upgrade_age,
             leading_for: fixture.leading_for,
             ..view.clone()
         })
@@ -179,6 +180,28 @@ fn a_stage_ends_at_its_time_limit() {
         assert_eq!(stage_after(&fixture, limit - 1), Some(stage));
         assert_eq!(stage_after(&fixture, limit), Some(next), "{stage:?}");
     }
+}
+
+#[test]
+fn the_limit_of_a_stage_counts_from_the_last_progress_of_its_member() {
+    use UpgradeStage::*;
+    let mut sealing = upgrade_in(Stopping);
+    let (epoch, member, why) = (Epoch(1), name("a"), Cause::Upgrade);
+    must_apply(&mut sealing.state, Command::Release { epoch, member, why });
+    for (mut fixture, member, limit, next) in [
+        (upgrade_in(Stopping), "a", 900, Failed),
+        (sealing, "b", 30, Failed),
+        (upgrade_in(Relinking), "b", 900, Failed),
+        (upgrade_in(Starting), "a", 120, Undoing),
+    ] {
+        fixture.advanced(member, limit - 1);
+        assert_eq!(stage_after(&fixture, 7200), fixture.state.upgrade_stage());
+        fixture.advanced(member, limit);
+        assert_eq!(stage_after(&fixture, 7200), Some(next), "{member} {limit}");
+    }
+    let mut fixture = upgrade_in(Starting);
+    fixture.advanced("c", 0);
+    assert_eq!(stage_after(&fixture, 120), Some(Undoing), "c is the keeper");
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::processes;
 use crate::supervisor::ServerProcess;
@@ -14,6 +14,9 @@ const COMPUTING_SHARE: f64 = 0.05;
 
 /// How often a slow step is checked for progress.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// For how long work without a limit of its own counts as advancing after it was seen to.
+pub(crate) const PROGRESS_VALIDITY: Duration = Duration::from_secs(10);
 
 /// The work that some processes had done at one time.
 pub struct Activity {
@@ -78,6 +81,8 @@ impl Activity {
 pub(super) struct ProgressWatch<'a> {
     postgres: &'a Postgres,
     limit: Duration,
+    /// A session whose work counts too.
+    backend: Option<i32>,
     advanced_at: Instant,
     sample: Activity,
 }
@@ -87,6 +92,7 @@ impl<'a> ProgressWatch<'a> {
         ProgressWatch {
             postgres,
             limit,
+            backend: None,
             advanced_at: Instant::now(),
             sample: Activity::of([], processes::sleep_count),
         }
@@ -94,17 +100,21 @@ impl<'a> ProgressWatch<'a> {
 
     /// Fails after the limit without progress.
     pub fn check(&mut self, postmaster: Option<i32>, what: &'static str) -> Result<(), Error> {
+        self.sample(postmaster);
+        limits::check(self.advanced_at, self.limit, what)
+    }
+
+    fn sample(&mut self, postmaster: Option<i32>) {
         if let Some(pid) = postmaster.filter(|_| self.sample.at.elapsed() >= SAMPLE_INTERVAL) {
             let startup = processes::startup_sleep_count(pid).map(|(pid, _)| pid);
             let pids = startup.into_iter().chain(processes::checkpointer(pid));
-            let sample = Activity::of(pids, processes::sleep_count);
+            let sample = Activity::of(pids.chain(self.backend), processes::sleep_count);
             if sample.has_advanced(&self.sample) {
                 self.advanced_at = sample.at;
-                *self.postgres.inner.advancing_until.lock() = Some(sample.at + self.limit);
+                self.postgres.note_progress(self.limit);
             }
             self.sample = sample;
         }
-        limits::check(self.advanced_at, self.limit, what)
     }
 }
 
@@ -115,7 +125,34 @@ impl Drop for ProgressWatch<'_> {
 }
 
 impl Postgres {
-    /// Whether a promotion or a shutdown is slow, but has made progress within its limit.
+    /// Makes [`Self::is_advancing`] true for this long.
+    pub fn note_progress(&self, validity: Duration) {
+        *self.inner.advancing_until.lock() = Some(Instant::now() + validity);
+    }
+
+    /// Awaits `work`, and meanwhile notes the progress of recovery, the checkpointer and `backend`.
+    pub async fn watch_progress<T>(
+        &self,
+        backend: Option<i32>,
+        work: impl Future<Output = T>,
+    ) -> T {
+        let mut watch = ProgressWatch::new(self, PROGRESS_VALIDITY);
+        watch.backend = backend;
+        let sampling = async {
+            loop {
+                sleep(SAMPLE_INTERVAL).await;
+                if let Ok(ServerProcess::Running { pid, .. }) = self.postmaster().process().await {
+                    watch.sample(Some(pid));
+                }
+            }
+        };
+        tokio::select! {
+            result = work => result,
+            never = sampling => never,
+        }
+    }
+
+    /// Whether slow work, such as a promotion or a shutdown, has recently made progress.
     pub fn is_advancing(&self) -> bool {
         *self.inner.advancing_until.lock() > Some(Instant::now())
     }

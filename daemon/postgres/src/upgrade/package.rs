@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use walkdir::WalkDir;
 
 use super::{SLOT, refusal};
+use crate::server::activity::PROGRESS_VALIDITY;
 use crate::{DataDir, Error, Major, Postgres, durable_file};
 
 const MANIFEST: &str = "manifest.json";
@@ -242,7 +243,13 @@ fn below(root: &Path, name: &Path) -> io::Result<PathBuf> {
 }
 
 /// Builds `new` from the package and the files in `old`, whose last checkpoint is at `checkpoint`.
-fn unpack(package: &Path, old: &Path, new: &Path, checkpoint: Lsn) -> io::Result<()> {
+fn unpack(
+    package: &Path,
+    old: &Path,
+    new: &Path,
+    checkpoint: Lsn,
+    progress: impl Fn(),
+) -> io::Result<()> {
     let directory = |path: &Path| {
         std::os::unix::fs::DirBuilderExt::mode(fs::DirBuilder::new().recursive(true), 0o700)
             .create(path)
@@ -267,6 +274,7 @@ fn unpack(package: &Path, old: &Path, new: &Path, checkpoint: Lsn) -> io::Result
         symlink(&slot, below(&new.join("pg_tblspc"), oid.as_ref())?)?;
     }
     for entry in entries {
+        progress();
         let mut entry = entry?;
         let path = below(new, &entry.path()?)?;
         if entry.header().entry_type().is_dir() {
@@ -280,7 +288,7 @@ fn unpack(package: &Path, old: &Path, new: &Path, checkpoint: Lsn) -> io::Result
     manifest
         .links
         .iter()
-        .try_for_each(|link| link.create(old, new))
+        .try_for_each(|link| link.create(old, new).inspect(|()| progress()))
 }
 
 impl Link {
@@ -356,10 +364,17 @@ impl Postgres {
         if !control.stopped(true, false).clean {
             return Err(refusal("the standby did not shut down cleanly"));
         }
-        let data = self.data().clone();
+        let (data, postgres) = (self.data().clone(), self.clone());
         durable_file::blocking(move || {
             let (old, staged) = (&data.options.data_dir, data.upgraded_path());
-            let built = unpack(&data.package_path(), old, &staged, control.checkpoint);
+            let progress = || postgres.note_progress(PROGRESS_VALIDITY);
+            let built = unpack(
+                &data.package_path(),
+                old,
+                &staged,
+                control.checkpoint,
+                progress,
+            );
             built.map_err(Error::file("build", &staged))
         })
         .await??;
@@ -403,7 +418,7 @@ mod tests {
             ..Manifest::compare(&old, &before, &new)?
         };
         pack(&new, &manifest, &package)?;
-        unpack(&package, &standby, &result, Lsn(checkpoint))?;
+        unpack(&package, &standby, &result, Lsn(checkpoint), || {})?;
         File::open(new.join("base/5/100"))?.set_modified(std::time::UNIX_EPOCH)?;
         assert!(
             Manifest::compare(&old, &before, &new).is_err(),

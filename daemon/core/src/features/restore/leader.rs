@@ -15,8 +15,8 @@ use crate::cluster::view::ClusterView;
 /// which it resumes; clients are not waiting.
 pub const UNREACHABLE_LIMIT: Duration = Duration::from_secs(600);
 
-/// How long an undo waits for members to move their pre-restore data back, which takes a shutdown
-/// and a few renames. Except in `async` mode, continuing without them loses no data.
+/// How long an undo waits for a member that makes no progress in moving its pre-restore data back, which
+/// takes a shutdown and a few renames. Except in `async` mode, continuing without it loses no data.
 pub const UNDO_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Leader rule: revokes the epoch and starts a new generation once the restored copy is ready, or
@@ -80,7 +80,7 @@ pub fn awaited(view: &ClusterView) -> Option<Reason> {
     }
     let restore = view.state.restore.as_ref()?;
     let is_undone = restore.stage == RestoreStage::Undone && view.state.is_new_generation();
-    if !is_undone || view.ended_age >= UNDO_TIMEOUT {
+    if !is_undone {
         return None;
     }
     let has_previous_data = |name: &&MemberName| {
@@ -90,6 +90,7 @@ pub fn awaited(view: &ClusterView) -> Option<Reason> {
         })
     };
     let all = view.state.databases().map(|(name, _)| name);
+    let all = all.filter(|name| view.stalled_for(view.ended_age, [*name]) < UNDO_TIMEOUT);
     let members: Vec<MemberName> = all.filter(has_previous_data).cloned().collect();
     (!members.is_empty()).then_some(Reason::RestoreWaits(members))
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::commands::SiteCommand;
 use crate::base::remote_primary::REMOTE;
 use crate::base::{Lsn, MemberName, PostgresStatus, TimelineId};
+use crate::cluster::action::UNRESPONSIVE_LIMIT;
 use crate::cluster::command::Command;
 use crate::cluster::reason::Reason;
 use crate::cluster::verdict::{Verdict, propose};
@@ -104,6 +105,10 @@ fn cannot_lead(view: &ClusterView, leader: &MemberName) -> Option<String> {
     let report = &seen.filter(|seen| seen.age <= view.times.lease)?.report;
     let has_copy = !report.health.sites.diverged_copies.is_empty();
     let busy = report.busy.as_ref();
+    let computed_age_ms = report.health.failover.computed_age_ms.unwrap_or(u64::MAX);
+    // The site receives no WAL during its leader's recovery, so progress counts only if a change of
+    // leader would cancel a clone or a rewind.
+    let is_awaited = view.fresh_databases().any(|it| it.busy.is_some());
     match &report.postgres {
         // After a change of role, the others have diverged too and wait for this member.
         _ if busy.is_some_and(|busy| has_copy || busy.with == "rewind") => None,
@@ -111,9 +116,14 @@ fn cannot_lead(view: &ClusterView, leader: &MemberName) -> Option<String> {
         PostgresStatus::Empty | PostgresStatus::Unusable { .. } => {
             Some("has no usable data directory".to_owned())
         }
-        PostgresStatus::Unresponsive { .. } => Some("is not responding".to_owned()),
-        PostgresStatus::Starting { for_ms, .. } if Duration::from_millis(*for_ms) > START_LIMIT => {
-            Some("has not finished starting".to_owned())
+        PostgresStatus::Unresponsive { for_ms, .. } => {
+            let idle = Duration::from_millis(computed_age_ms.min(*for_ms));
+            (idle >= UNRESPONSIVE_LIMIT).then(|| "is not responding".to_owned())
+        }
+        PostgresStatus::Starting { for_ms, .. } => {
+            let age = Duration::from_millis(*for_ms);
+            let stalled = view.stalled_for(age, is_awaited.then_some(leader));
+            (stalled > START_LIMIT).then(|| "has not finished starting".to_owned())
         }
         _ => None,
     }

@@ -16,11 +16,11 @@ use crate::features::replication::delayed;
 
 /// How long a member that the upgrade needs may be unreachable. Longer than a restart of its daemon.
 const SILENCE_LIMIT: Duration = Duration::from_secs(15);
-/// How long the standbys may take to replay the shutdown checkpoint, or to start on new data.
+/// How long the standbys may stall before the shutdown checkpoint, or take to start on new data.
 const SEAL_LIMIT: Duration = Duration::from_secs(30);
-/// How long the primary may take to stop, and the standbys to link their files.
+/// How long the shutdown of the primary, or the linking of files on a standby, may make no progress.
 const STEP_LIMIT: Duration = Duration::from_secs(900);
-/// How long the new version may take to admit clients.
+/// How long the new version may make no progress before it admits clients.
 const START_LIMIT: Duration = Duration::from_secs(120);
 /// How long an undo waits for the keeper before it returns to the new version. Longer than most reboots.
 const KEEPER_LIMIT: Duration = Duration::from_secs(60);
@@ -130,13 +130,17 @@ pub fn advance(view: &ClusterView) -> Verdict {
         (UpgradeStage::Reverting, None) if is_passive => Ok(Next::Then(UpgradeCommand::SwitchBack)),
         (UpgradeStage::Reverting, None) => Ok(reverting(view, upgrade)),
         (UpgradeStage::Checking, _) => checking(view, upgrade),
-        (UpgradeStage::Stopping, Some(_)) if view.upgrade_age < STEP_LIMIT => Ok(Next::Pass),
+        (UpgradeStage::Stopping, Some(granted))
+            if view.stalled_for(view.upgrade_age, [&granted.holder]) < STEP_LIMIT =>
+        {
+            Ok(Next::Pass)
+        }
         (UpgradeStage::Stopping, Some(_)) => Err("the primary did not stop in time".to_owned()),
         (UpgradeStage::Stopping, None) => stopping(view, upgrade),
         (UpgradeStage::Converting, _) => require(view, &upgrade.spec.source)
             .map(|()| Next::Wait(vec![upgrade.spec.source.clone()])),
         (UpgradeStage::Relinking, _) => relinking(view, upgrade),
-        (UpgradeStage::Starting, _) => Ok(starting(view)),
+        (UpgradeStage::Starting, _) => Ok(starting(view, upgrade)),
         (UpgradeStage::Undoing, Some(granted)) => {
             let (epoch, reason) = (granted.epoch, Cause::Upgrade);
             let step = Reason::UpgradeAdvances(upgrade.stage.into());
@@ -246,7 +250,7 @@ fn stopping(view: &ClusterView, upgrade: &Upgrade) -> Result<Next, String> {
     }
     missing.iter().try_for_each(|name| require(view, name))?;
     match missing.first() {
-        Some(name) if view.ended_age >= SEAL_LIMIT => {
+        Some(name) if view.stalled_for(view.ended_age, &missing) >= SEAL_LIMIT => {
             Err(format!("{name} did not reach the shutdown checkpoint"))
         }
         _ => Ok(Next::Wait(missing)),
@@ -260,17 +264,19 @@ fn relinking(view: &ClusterView, upgrade: &Upgrade) -> Result<Next, String> {
         require(view, name)?;
         awaited.extend(view.fresh(name).is_none().then_some(name));
     }
+    // Clients are waiting, so progress extends the wait only if the upgrade would otherwise fail.
+    let has_enough = has_standbys(view, upgrade, &upgrade.copies);
     awaited.extend(spec.relinked.iter().filter(|name| {
         upgrade.holders.contains_key(*name)
             && !upgrade.copies.contains_key(*name)
             && !upgrade.declined.contains_key(*name)
             && require(view, name).is_ok()
-            && view.upgrade_age < STEP_LIMIT
+            && view.stalled_for(view.upgrade_age, (!has_enough).then_some(*name)) < STEP_LIMIT
     }));
     if !awaited.is_empty() {
         return Ok(Next::Wait(awaited.into_iter().cloned().collect()));
     }
-    if has_standbys(view, upgrade, &upgrade.copies) {
+    if has_enough {
         return Ok(Next::Then(UpgradeCommand::Switch));
     }
     Err(match upgrade.declined.first_key_value() {
@@ -279,8 +285,15 @@ fn relinking(view: &ClusterView, upgrade: &Upgrade) -> Result<Next, String> {
     })
 }
 
-fn starting(view: &ClusterView) -> Next {
-    if view.upgrade_age < START_LIMIT || cannot_undo(view).is_some() {
+fn starting(view: &ClusterView, upgrade: &Upgrade) -> Next {
+    // Attempts that fail and start over are not progress.
+    let is_first_attempt = |name: &&MemberName| {
+        let report = view.fresh(name);
+        view.state.epoch() <= upgrade.spec.epoch.next()
+            && report.is_none_or(|it| !it.health.fails(Code::LastAction))
+    };
+    let members = upgrade.copies.keys().filter(is_first_attempt);
+    if view.stalled_for(view.upgrade_age, members) < START_LIMIT || cannot_undo(view).is_some() {
         return Next::Pass;
     }
     Next::Then(UpgradeCommand::Undo {

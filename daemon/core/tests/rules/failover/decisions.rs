@@ -24,6 +24,7 @@ pub struct Fixture {
     pub state: ClusterState,
     pub reports: BTreeMap<MemberName, ReceivedReport>,
     pub ages: BTreeMap<RequestId, Duration>,
+    progress_ages: BTreeMap<MemberName, Duration>,
     base_age: Duration,
     pub leading_for: Duration,
     grant_age: Option<Duration>,
@@ -173,6 +174,7 @@ impl Fixture {
             state,
             reports,
             ages: BTreeMap::new(),
+            progress_ages: BTreeMap::new(),
             base_age: Duration::from_millis(100),
             leading_for: Duration::from_secs(100),
             grant_age: Some(Duration::from_secs(60)),
@@ -209,6 +211,12 @@ impl Fixture {
         self
     }
 
+    /// The member last made progress this many seconds ago.
+    pub fn advanced(&mut self, member: &str, seconds: u64) {
+        self.progress_ages
+            .insert(name(member), Duration::from_secs(seconds));
+    }
+
     fn senders(&mut self, senders: Vec<Sender>) {
         self.report("a").postgres = PostgresStatus::Primary(primary(senders));
     }
@@ -220,6 +228,7 @@ impl Fixture {
             base_age: self.base_age,
             grant_age: self.grant_age,
             ended_age: self.ended_age,
+            progress_ages: &self.progress_ages,
             ..view
         };
         let verdict = decide_cluster(&view);
@@ -230,7 +239,10 @@ impl Fixture {
     /// Calls `ask` with the leader's view.
     pub fn with_view<T>(&self, voters: &[NodeId], ask: impl FnOnce(&ClusterView) -> T) -> T {
         let view = ClusterView::settled(NodeId(1), &self.state, &self.reports, voters, &self.ages);
-        ask(&view)
+        ask(&ClusterView {
+            progress_ages: &self.progress_ages,
+            ..view
+        })
     }
 
     /// Whether the leader changes nothing. It may report that writes are waiting.

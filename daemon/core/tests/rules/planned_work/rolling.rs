@@ -1,5 +1,7 @@
 //! Rolling restarts (`restart --pending`), and parameters that prevent a start.
 
+use std::time::Duration;
+
 use cluster_core::base::postgres::Follows;
 use cluster_core::base::remote_primary::RemotePrimary;
 use cluster_core::features::membership::absent::Absent;
@@ -16,6 +18,7 @@ use cluster_core::{
 
 use crate::cluster::{commit, must_apply, name};
 use crate::failover::decisions::{Fixture, STARTED};
+use crate::progress::starting;
 
 fn roll() -> RequestId {
     RequestId("r".to_owned())
@@ -516,4 +519,18 @@ fn a_standby_cluster_is_restarted_without_a_primary() {
     fixture.report("a").health = standby.health;
     let verdict = fixture.with_view(&[], restart_pending);
     std::assert_matches!(&verdict, Verdict::Propose(command, _) if matches!(**command, Command::Step { .. }));
+}
+
+#[test]
+fn waits_while_the_restarted_standby_recovers() {
+    let mut fixture = waiting();
+    let id = expect_request(&mut fixture, 1, "b", restart("b"));
+    ends(&mut fixture, id, success("restart of b completed"));
+    fixture.report("b").postgres = starting();
+    fixture.ages.insert(roll(), Duration::from_secs(3600));
+    for (seconds, waits) in [(600, true), (601, false)] {
+        fixture.advanced("b", seconds);
+        let verdict = fixture.with_view(&[], restart_pending);
+        assert_eq!(verdict == Verdict::Pass, waits, "{verdict:?}");
+    }
 }

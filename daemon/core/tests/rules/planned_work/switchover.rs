@@ -7,7 +7,7 @@ use cluster_core::base::postgres::Follows;
 use cluster_core::base::slot::SlotReport;
 use cluster_core::features::failover::leader::succession;
 use cluster_core::features::membership::leader::placement;
-use cluster_core::features::planned_work::leader::requests::move_primary;
+use cluster_core::features::planned_work::leader::requests::{member_requests, move_primary};
 use cluster_core::features::planned_work::state::request::Step;
 use cluster_core::features::slots::state::SlotListing;
 use cluster_core::{
@@ -17,6 +17,7 @@ use cluster_core::{
 
 use crate::cluster::{must_apply, name, revoke};
 use crate::failover::decisions::Fixture;
+use crate::progress::starting;
 
 fn id() -> RequestId {
     RequestId("r".to_owned())
@@ -327,4 +328,29 @@ fn the_wait_for_pooled_transactions_does_not_count_against_the_drain() {
     poolers.waited_ms = 40_000;
     assert_eq!(verdict(&fixture, 60), Verdict::Pass);
     assert!(fails_with(verdict(&fixture, 71)).contains("did not drain"));
+}
+
+#[test]
+fn a_forced_failover_waits_while_its_target_makes_progress() {
+    let mut fixture = with_request(RequestKind::Failover { to: name("b") });
+    let step = Step::Moving { to: name("b") };
+    must_apply(&mut fixture.state, Command::Step { id: id(), step });
+    revoke(&mut fixture.state);
+    fixture.ages.insert(id(), Duration::from_secs(3600));
+    fixture.advanced("b", 30);
+    assert_eq!(after(&fixture, 100_000), Verdict::Pass);
+    fixture.advanced("b", 31);
+    assert!(fails_with(after(&fixture, 100_000)).contains("did not report"));
+}
+
+#[test]
+fn a_restart_waits_while_the_standby_recovers() {
+    let mut fixture = with_request(RequestKind::Restart { member: name("b") });
+    let report = fixture.report("b");
+    (report.postgres, report.done_request) = (starting(), Some(id()));
+    fixture.ages.insert(id(), Duration::from_secs(3600));
+    fixture.advanced("b", 600);
+    assert_eq!(fixture.with_view(&[], member_requests), Verdict::Pass);
+    fixture.advanced("b", 601);
+    assert!(fails_with(fixture.with_view(&[], member_requests)).contains("has not started"));
 }

@@ -16,7 +16,7 @@ use cluster_core::base::remote_primary::RemotePrimary;
 use cluster_core::base::slot::SlotReport;
 use cluster_core::features::failover::commands::Grant;
 use cluster_core::features::sites::commands::SiteCommand;
-use cluster_core::features::sites::leader::site_report;
+use cluster_core::features::sites::leader::{advance_handoff, site_report};
 use cluster_core::features::sites::role_change::target_obstacle;
 use cluster_core::features::sites::state::{
     Confirmation, Contact, DemotionStage, HandoffStep, Offer, Pairing, RemoteProbe, RemoteServer,
@@ -25,8 +25,8 @@ use cluster_core::features::sites::state::{
 use cluster_core::features::slots::member::slot_report;
 use cluster_core::features::slots::state::SlotListing;
 use cluster_core::{
-    Cause, ClusterState, ClusterView, Command, Epoch, Lsn, PostgresStatus, RequestId, RequestKind,
-    TimelineId, Verdict, WalEnd, decide_cluster,
+    Cause, ClusterState, ClusterView, Command, Epoch, Lsn, PostgresStatus, Reason, RequestId,
+    RequestKind, TimelineId, Verdict, WalEnd, decide_cluster,
 };
 
 use crate::cluster::{commit, formed, must_apply, name, revoke, seal, serving, set};
@@ -279,6 +279,22 @@ fn a_switchover_is_aborted_unless_the_other_site_has_the_final_position() {
 }
 
 #[test]
+fn a_demotion_waits_while_the_primary_makes_progress() {
+    let mut site = Site::unpaired(serving()).paired();
+    site.other().end = Some(end(2, 200));
+    site.begin_demotion(true);
+    site.waits();
+    site.unchanged_for = LONG * 10;
+    site.fixture.advanced("a", 119);
+    site.fixture.advanced("b", 0);
+    site.waits();
+    assert_eq!(site.stage(), DemotionStage::Stopping);
+    site.fixture.advanced("a", 120);
+    site.waits();
+    std::assert_matches!(site.stage(), DemotionStage::Aborted { .. });
+}
+
+#[test]
 fn a_switchover_waits_until_every_candidate_of_the_other_site_has_the_logical_slots() {
     let slot = slot_report("cdc", Some(&cdc(false)));
     let unusable = SlotReport {
@@ -509,6 +525,39 @@ fn a_handoff_promotes_only_a_participant_and_with_all_wal_of_the_site() {
     assert_eq!(site.waits(), "fast-forward");
     site.seal("a", end(2, 300));
     assert_eq!(site.grants().member, name("a"));
+}
+
+#[test]
+fn the_limits_of_a_handoff_count_from_the_last_progress() {
+    let mut replaying = resolving();
+    for member in ["a", "b", "c"] {
+        replaying.fixture.report(member).postgres = standby(100);
+    }
+    let mut promoting = resolving();
+    promoting.seal_all(end(2, 200));
+    promoting.waits();
+    let (step, by) = (HandoffStep::Promotion, String::new());
+    promoting.must(SiteCommand::BeginStep { id: id(), step, by });
+    let mut cloning = resolving();
+    let handoff = cloning.state().site.handoff.as_mut().expect("a handoff");
+    let running = handoff.steps.remove(&HandoffStep::Resolution);
+    handoff
+        .steps
+        .insert(HandoffStep::Reprovisioning, running.expect("a step"));
+    handoff.confirmation = None;
+    for (mut site, member, limit) in [
+        (replaying, "a", 3600),
+        (promoting, "b", 300),
+        (cloning, "c", 300),
+    ] {
+        site.unchanged_for = LONG * 100;
+        for (seconds, fails) in [(limit - 1, false), (limit, true)] {
+            site.fixture.advanced(member, seconds);
+            let verdict = site.ask(advance_handoff);
+            let has_failed = matches!(verdict, Verdict::Propose(_, Reason::Handoff(_)));
+            assert_eq!(has_failed, fails, "{member}: {verdict:?}");
+        }
+    }
 }
 
 #[test]

@@ -8,6 +8,7 @@ use cluster_core::base::postgres::Follows;
 use cluster_core::base::remote_primary::REMOTE;
 use cluster_core::features::sites::commands::SiteCommand;
 use cluster_core::features::sites::origin::SITE_CONTINUITY;
+use cluster_core::features::sites::standby_leader;
 use cluster_core::{
     Action, Applied, Assignment, Cause, ClusterState, Command, Epoch, PostgresStatus, Rejected,
     RequestId, RequestKind, SettingsChange, TimelineId, Verdict,
@@ -15,6 +16,7 @@ use cluster_core::{
 
 use crate::cluster::{commit, commit_grant, formed, grant, must_apply, name, rule, seal, serving};
 use crate::failover::decisions::{Fixture, standby};
+use crate::progress::{cloning, starting};
 use crate::replication::clone::member_b;
 
 fn follows(member: &str) -> PostgresStatus {
@@ -127,6 +129,33 @@ fn lost_standby_leader_is_replaced_without_promotion() {
         panic!("{command:?}");
     };
     assert_eq!(member, name("c"), "c is ahead of b");
+}
+
+#[test]
+fn a_slow_standby_leader_is_kept_until_it_stalls() {
+    let is_kept =
+        |fixture: &Fixture| fixture.with_view(&[], standby_leader::decide) == Verdict::Pass;
+    let mut fixture = fixture_for(&following());
+    for (for_ms, computed_age_ms, expected) in [
+        (9_999, None, true),
+        (10_000, None, false),
+        (60_000, Some(500), true),
+    ] {
+        let report = fixture.report("a");
+        report.postgres = PostgresStatus::Unresponsive {
+            for_ms,
+            was_primary: false,
+        };
+        report.health.failover.computed_age_ms = computed_age_ms;
+        assert_eq!(is_kept(&fixture), expected, "{for_ms}");
+    }
+    fixture.report("a").postgres = starting();
+    fixture.advanced("a", 30);
+    assert!(!is_kept(&fixture), "a change of leader discards no work");
+    fixture.report("b").busy = Some(cloning());
+    assert!(is_kept(&fixture));
+    fixture.advanced("a", 31);
+    assert!(!is_kept(&fixture));
 }
 
 #[test]

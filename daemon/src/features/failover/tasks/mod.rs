@@ -7,3 +7,4 @@ mod dependencies;
 mod prewarm;
 mod priority;
 mod reachability;
+mod recovery;

@@ -76,7 +76,8 @@ impl ActionExecutor {
 
     /// Only shortens the outage: a server that refuses connections can still be restarted.
     async fn checkpoint(&self) {
-        if let Err(error) = self.postgres.sessions().checkpoint(CHECKPOINT_LIMIT).await {
+        let checkpoint = Box::pin(self.postgres.sessions().checkpoint(CHECKPOINT_LIMIT));
+        if let Err(error) = self.postgres.watch_progress(None, checkpoint).await {
             tracing::warn!(%error, "could not run a checkpoint before the shutdown");
         }
     }

@@ -29,8 +29,8 @@ pub fn promotion_stalled(view: &ClusterView) -> Verdict {
         return Verdict::Pass;
     };
     let age = view.grant_age.unwrap_or(view.leading_for);
-    // Another member would have the same work to do.
-    let is_advancing = report.health.failover.is_advancing;
+    // Once the promotion has begun, another member would have the same work to do.
+    let is_advancing = report.health.failover.is_advancing && report.used >= epoch_state.epoch;
     if view.state.pause.is_some() || is_advancing || age < deadline(view, epoch_state, report) {
         return Verdict::Pass;
     }

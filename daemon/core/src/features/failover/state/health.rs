@@ -24,7 +24,7 @@ pub struct FailoverHealth {
     /// While the server is late: milliseconds since its processes were last seen computing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub computed_age_ms: Option<u64>,
-    /// Whether a slow promotion or shutdown has recently made progress.
+    /// Whether slow work, such as recovery, a promotion or a shutdown, has recently made progress.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_advancing: bool,
     /// Free bytes on the data volume.

@@ -72,6 +72,16 @@ fn is_overdue(view: &ClusterView, request: &Request) -> bool {
         .is_some_and(|age| *age > STEP_LIMIT)
 }
 
+/// How long the request has been in its step without progress on `member`.
+pub(super) fn stalled_for(
+    view: &ClusterView,
+    request: &Request,
+    member: Option<&MemberName>,
+) -> Duration {
+    let age = view.request_ages.get(&request.id).copied();
+    view.stalled_for(age.unwrap_or_default(), member)
+}
+
 /// Whether the member's report is too old to act on, but not old enough to call it unreachable. The
 /// margin is short because clients are waiting. A newly elected leader also gets time to receive
 /// reports.
@@ -286,7 +296,7 @@ fn failover(view: &ClusterView, request: &Request, to: &MemberName) -> Verdict {
             )
         }
         Step::Moving { to } => {
-            if view.state.granted().is_none() && is_overdue(view, request) {
+            if view.state.granted().is_none() && stalled_for(view, request, Some(to)) > STEP_LIMIT {
                 return fail(
                     request,
                     format!(
@@ -398,7 +408,7 @@ fn awaits_start(view: &ClusterView, request: &Request, report: &MemberReport) ->
     let has_reinit = view.state.open_requests().iter().any(
         |open| matches!(&open.kind, RequestKind::Reinit { member, .. } if *member == report.member),
     );
-    !has_reinit && view.request_ages.get(&request.id) <= Some(&limit)
+    !has_reinit && stalled_for(view, request, Some(&report.member)) <= limit
 }
 
 /// The target of an open request that moves the primary.

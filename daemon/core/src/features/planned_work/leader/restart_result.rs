@@ -7,7 +7,7 @@ use crate::base::finding::Code;
 use crate::cluster::report::MemberReport;
 use crate::cluster::retry::CANNOT_START;
 
-/// How long a restart waits for a server. A large standby can take minutes to start.
+/// How long a restart waits for a server that makes no progress.
 pub(super) const START_LIMIT: Duration = Duration::from_secs(600);
 
 /// `None` while the start can still succeed.

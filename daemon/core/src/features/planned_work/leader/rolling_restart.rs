@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use super::requests::{done, fail};
+use super::requests::{done, fail, stalled_for};
 use super::restart_result::{START_LIMIT, restart_result};
 use crate::base::{EpochState, MemberName, PostgresStatus, RequestId};
 use crate::cluster::command::Command;
@@ -96,8 +96,8 @@ fn advance(view: &ClusterView, request: &Request) -> Verdict {
         Ok(next) => next,
         Err(NotReady::Permanent(why)) => return fail(request, why),
         Err(NotReady::Temporary(why)) => {
-            let age = view.request_ages.get(&request.id);
-            return if age.is_some_and(|age| *age > START_LIMIT) {
+            let restarted = asked.last().and_then(|it| it.kind.named_member());
+            return if stalled_for(view, request, restarted) > START_LIMIT {
                 fail(request, why)
             } else {
                 Verdict::Pass

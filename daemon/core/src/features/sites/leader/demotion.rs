@@ -19,7 +19,7 @@ const PREPARE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a switchover lets the other site notice it, so that its members poll quickly before
 /// writes stop. Longer than their idle polling interval.
 const NOTICE_PERIOD: Duration = Duration::from_millis(1200);
-/// How long the primary may take to shut down, including its checkpoint.
+/// How long the primary's checkpoints and shutdown may make no progress.
 const STOP_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long writes may stay stopped for each answer of the other site.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -109,7 +109,9 @@ pub fn advance_demotion(view: &ClusterView) -> Verdict {
         DemotionStage::Offered { .. } => return Verdict::Wait(Reason::SiteOfferInDoubt),
         DemotionStage::Completed { .. } | DemotionStage::Aborted { .. } => return Verdict::Pass,
     };
-    if view.site.unchanged_for < limit {
+    let is_stopping = demotion.stage == DemotionStage::Stopping;
+    let stopping = view.state.latest_epoch.as_ref().filter(|_| is_stopping);
+    if view.stalled_for(view.site.unchanged_for, stopping.map(|it| &it.holder)) < limit {
         return Verdict::Wait(Reason::SiteDemotion(awaited));
     }
     let cause = awaited.clone();

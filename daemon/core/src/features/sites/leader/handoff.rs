@@ -18,9 +18,9 @@ use crate::features::sites::commands::SiteCommand;
 use crate::features::sites::origin::SITE_CONTINUITY;
 use crate::features::sites::state::{Confirmation, Contact, Handoff, HandoffStep};
 
-/// How long the participants may take to replay the archive up to the confirmed position.
+/// How long the replay of the archive up to the confirmed position may make no progress.
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(3600);
-/// How long sealing, choosing a primary or restoring the standbys may take.
+/// How long sealing, choosing a primary or restoring the standbys may make no progress.
 const STEP_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long a reachable site may take to stop its primary.
 const FENCE_TIMEOUT: Duration = Duration::from_secs(150);
@@ -28,7 +28,7 @@ const FENCE_TIMEOUT: Duration = Duration::from_secs(150);
 /// The state of a running step.
 enum Progress {
     Done(String),
-    /// What is missing, and the time after which the step fails.
+    /// What is missing, and the time without progress after which the step fails.
     Waiting(String, Duration),
 }
 
@@ -59,7 +59,7 @@ pub fn advance_handoff(view: &ClusterView) -> Verdict {
         };
         let (is_success, detail) = match progress {
             Progress::Done(detail) => (true, detail),
-            Progress::Waiting(cause, limit) if view.site.unchanged_for >= limit => (false, cause),
+            Progress::Waiting(cause, limit) if stalled_for(view, step) >= limit => (false, cause),
             Progress::Waiting(cause, _) => {
                 waiting = Verdict::Wait(Reason::Handoff(format!("{step}: {cause}")));
                 continue;
@@ -78,6 +78,17 @@ pub fn advance_handoff(view: &ClusterView) -> Verdict {
     match waiting {
         Verdict::Pass => record_feature_version(view),
         waiting => waiting,
+    }
+}
+
+/// The time since the handoff changed, or a member that `step` waits for made progress.
+fn stalled_for(view: &ClusterView, step: HandoffStep) -> Duration {
+    let age = view.site.unchanged_for;
+    match view.state.site.confirmation() {
+        // It waits for the other site.
+        _ if step == HandoffStep::Deprovisioning => age,
+        Some(confirmation) => view.stalled_for(age, confirmation.members.keys()),
+        None => view.stalled_for(age, view.state.members.keys()),
     }
 }
 
@@ -101,8 +112,8 @@ fn before_promotion(
     handoff: &Handoff,
     confirmation: &Confirmation,
 ) -> Option<Verdict> {
-    let is_overdue =
-        handoff.is_running(HandoffStep::Promotion) && view.site.unchanged_for >= STEP_TIMEOUT;
+    let is_overdue = handoff.is_running(HandoffStep::Promotion)
+        && stalled_for(view, HandoffStep::Promotion) >= STEP_TIMEOUT;
     let overdue = is_overdue.then(|| "no member could be promoted in time".to_owned());
     if let Some(cause) = failed_participant(view, confirmation).or(overdue) {
         let (revision, reason) = (view.state.site.revision, Reason::Handoff(cause.clone()));

@@ -150,7 +150,7 @@ fn postgres(view: &ClusterView, report: &MemberReport) -> Outcome {
     };
     let message = format!("PostgreSQL {state}");
     if report.health.failover.is_advancing {
-        let remedy = "wait for its promotion or shutdown, which makes progress";
+        let remedy = "wait, because its current step makes progress";
         return Outcome::Warning(problem(message, remedy));
     }
     match &report.busy {
