@@ -17,7 +17,7 @@ use cluster_core::features::quorum_recovery::survey::archive::{
 };
 use cluster_core::{Epoch, Ledger, Lsn, TimelineId, WalEnd};
 
-use super::source::{Fetched, Source, chunk_end};
+use super::source::{Fetched, Source, Store, chunk_end};
 
 /// How many of the ledger's latest history files are requested to see that `restore_command` works.
 const KNOWN_FILES_TRIED: usize = 5;
@@ -38,19 +38,21 @@ type Listed = BTreeMap<WalName, Option<u64>>;
 
 impl Inspection<'_> {
     pub(super) async fn read(&self) -> Result<ArchiveContents> {
-        match self.source {
-            Source::Repository(repository, database) => {
+        match &self.source.store {
+            Store::Repository(repository, database) => {
                 Box::pin(self.list(repository, *database)).await
             }
-            Source::Command(..) => Box::pin(self.probe()).await,
+            Store::Command(..) => Box::pin(self.probe()).await,
         }
     }
 
     async fn list(&self, repository: &Repository, database: u64) -> Result<ArchiveContents> {
         // A chunk is deleted only after its segment is archived, so this order misses neither.
         let mut objects = partial::list(repository, database).await?;
+        self.source.deadline.note_answer();
         let chunks = objects.len();
         objects.extend(repository.list(&names::wal(database)).await?);
+        self.source.deadline.note_answer();
         let mut listed: BTreeMap<TimelineId, Listed> = BTreeMap::new();
         let mut contents = ArchiveContents::default();
         for (index, object) in objects.iter().enumerate() {

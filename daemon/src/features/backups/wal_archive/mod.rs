@@ -1,6 +1,7 @@
 //! Reads what a WAL archive holds, for every survey of surviving WAL. Fetches the WAL that a survivor
 //! lacks, and after a quorum recovery stops earlier Raft generations from deleting.
 
+mod deadline;
 pub(crate) mod fetch;
 mod inspect;
 mod source;
@@ -8,7 +9,7 @@ mod source;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Result, bail};
 use cluster_backup::format::generation::ClusterGeneration;
 use cluster_backup::storage::{identity, owner};
 use cluster_backup::{Options, Repository};
@@ -17,10 +18,14 @@ use cluster_core::features::quorum_recovery::survey::archive::{ArchiveContents, 
 use cluster_core::{ClusterState, Ledger, TimelineId, WalEnd};
 use cluster_postgres::Postgres;
 
-use source::Source;
+use deadline::{ANSWER_VALIDITY, Deadline};
+use source::{Source, Store};
 
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
-/// Allows for a survivor that is many gigabytes behind the archive.
+/// How long a forced failover waits for the first answer of an archive that may have been lost with the
+/// primary.
+const FIRST_ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long a fetch waits for each file. A forced failover fails earlier, instead of discarding WAL.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(3600);
 const STOP_BUDGET: Duration = Duration::from_secs(60);
 
@@ -55,10 +60,21 @@ pub struct WalArchive {
 }
 
 impl WalArchive {
-    /// How far the archive continues the WAL that ends at `own`.
-    pub async fn end(&self, state: &ClusterState, own: WalEnd, segment_bytes: u64) -> Finding {
-        let (found, contents) = self.inspect(state, Some((own, segment_bytes))).await;
-        Finding::of_archive(state, &found, &contents)
+    /// How far the archive continues the WAL that ends at `own`. Gives up on one that is silent.
+    pub async fn end(
+        &self,
+        postgres: &Postgres,
+        state: &ClusterState,
+        own: WalEnd,
+        segment_bytes: u64,
+    ) -> Finding {
+        let deadline = Deadline::on_silence(FIRST_ANSWER_TIMEOUT, READ_TIMEOUT, postgres);
+        let reading = self.inspect_within(state, Some((own, segment_bytes)), deadline.clone());
+        // The reading thread cannot enforce the deadline while a mount blocks it.
+        match deadline.limit(Box::pin(reading)).await {
+            Ok((found, contents)) => Finding::of_archive(state, &found, &contents),
+            Err(error) => Finding::Unknown(error.to_string()),
+        }
     }
 
     /// Reads what the archive holds from `own` on, which is a position in this member's WAL and its
@@ -68,6 +84,16 @@ impl WalArchive {
         state: &ClusterState,
         own: Option<(WalEnd, u64)>,
     ) -> (ArchiveState, ArchiveContents) {
+        self.inspect_within(state, own, Deadline::fixed(READ_TIMEOUT))
+            .await
+    }
+
+    async fn inspect_within(
+        &self,
+        state: &ClusterState,
+        own: Option<(WalEnd, u64)>,
+        deadline: Deadline,
+    ) -> (ArchiveState, ArchiveContents) {
         let is_archiving = state.settings.standby_cluster.is_none();
         let (Some(database), Some(identity), true) =
             (state.system_identifier, &state.identity, is_archiving)
@@ -75,8 +101,7 @@ impl WalArchive {
             return (ArchiveState::Absent, ArchiveContents::default());
         };
         let (cluster, ledger) = (identity.id.0.clone(), state.ledger.clone());
-        self.read(database, cluster, ledger, own, READ_TIMEOUT)
-            .await
+        self.read(database, cluster, ledger, own, deadline).await
     }
 
     /// Reads the archive of the cluster that this standby cluster follows.
@@ -86,9 +111,15 @@ impl WalArchive {
             base: TimelineId(u32::MAX),
             entries: Vec::new(),
         };
-        self.read(database, String::new(), ledger, None, limit)
-            .await
-            .0
+        self.read(
+            database,
+            String::new(),
+            ledger,
+            None,
+            Deadline::fixed(limit),
+        )
+        .await
+        .0
     }
 
     async fn read(
@@ -97,11 +128,11 @@ impl WalArchive {
         cluster: String,
         ledger: Ledger,
         own: Option<(WalEnd, u64)>,
-        limit: Duration,
+        deadline: Deadline,
     ) -> (ArchiveState, ArchiveContents) {
         let scratch = self.scratch.clone();
         let read = move |source: Source| async move {
-            if let Source::Repository(repository, _) = &source
+            if let Store::Repository(repository, _) = &source.store
                 && !cluster.is_empty()
                 && !owner::has_belonged_to(repository, database, &cluster).await?
             {
@@ -117,7 +148,7 @@ impl WalArchive {
             };
             inspection.read().await
         };
-        match self.run(database, false, limit, read).await {
+        match self.run(database, false, deadline, read).await {
             Ok(contents) => {
                 let end = contents.end();
                 (
@@ -145,14 +176,15 @@ impl WalArchive {
             return Ok(());
         };
         let write = move |source: Source| async move {
-            if let Source::Repository(repository, _) = &source
+            if let Store::Repository(repository, _) = &source.store
                 && may_mark(repository, database, &generation).await
             {
                 repository.mark_generation(database, &generation).await?;
             }
             anyhow::Ok(())
         };
-        self.run(database, true, READ_TIMEOUT, write).await
+        self.run(database, true, Deadline::fixed(READ_TIMEOUT), write)
+            .await
     }
 
     /// Stops PostgreSQL and extends its `pg_wal` towards `until`. The next start replays that WAL.
@@ -166,6 +198,7 @@ impl WalArchive {
         until: WalEnd,
     ) -> Result<()> {
         postgres.stop_budgeted(STOP_BUDGET).await?;
+        postgres.note_progress(ANSWER_VALIDITY);
         let control = postgres.control().read().await?;
         let ancestry = ledger.ancestry(until.timeline);
         let Some(missing) = fetch::missing_wal(postgres, &control, &ancestry, until).await? else {
@@ -173,7 +206,8 @@ impl WalArchive {
         };
         tracing::info!(%until, "fetching the archived WAL that this member lacks");
         let fetch = move |source: Source| async move { missing.fetch(&source).await };
-        self.run(control.system_identifier, false, FETCH_TIMEOUT, fetch)
+        let deadline = Deadline::on_silence(FETCH_TIMEOUT, FETCH_TIMEOUT, postgres);
+        self.run(control.system_identifier, false, deadline, fetch)
             .await
     }
 
@@ -182,7 +216,7 @@ impl WalArchive {
         &self,
         database: u64,
         is_writing: bool,
-        limit: Duration,
+        deadline: Deadline,
         work: impl FnOnce(Source) -> F + Send + 'static,
     ) -> Result<T>
     where
@@ -191,22 +225,25 @@ impl WalArchive {
     {
         let location = self.location.clone();
         let task = tokio::task::spawn_blocking(move || -> Result<T> {
-            let source = open(location, database, is_writing)?;
+            let source = Source {
+                store: open(location, database, is_writing)?,
+                deadline: deadline.clone(),
+            };
             let runtime = tokio::runtime::Builder::new_current_thread()
                 .enable_all()
                 .build()?;
             let working = Box::pin(async {
                 // A directory that is not mounted must be neither read as empty nor written to.
-                if let Source::Repository(repository, _) = &source
+                if let Store::Repository(repository, _) = &source.store
                     && repository.location().starts_with('/')
                 {
                     identity::require_present(repository).await?;
                 }
                 Box::pin(work(source)).await
             });
-            let result = runtime.block_on(async { tokio::time::timeout(limit, working).await });
+            let result = runtime.block_on(deadline.limit(working));
             runtime.shutdown_background();
-            result.context("the archive did not respond in time")?
+            result?
         });
         task.await?
     }
@@ -220,7 +257,7 @@ async fn may_mark(repository: &Repository, database: u64, own: &ClusterGeneratio
     )
 }
 
-fn open(location: ArchiveLocation, database: u64, is_writing: bool) -> Result<Source> {
+fn open(location: ArchiveLocation, database: u64, is_writing: bool) -> Result<Store> {
     match location {
         ArchiveLocation::Repository {
             location,
@@ -233,12 +270,12 @@ fn open(location: ArchiveLocation, database: u64, is_writing: bool) -> Result<So
                 read_options
             };
             let repository = Repository::open_with(&location, *options)?;
-            Ok(Source::Repository(Box::new(repository), database))
+            Ok(Store::Repository(Box::new(repository), database))
         }
         ArchiveLocation::External {
             restore_command: Some(command),
             data_dir,
-        } => Ok(Source::Command(command, data_dir)),
+        } => Ok(Store::Command(command, data_dir)),
         ArchiveLocation::External { .. } => {
             bail!("postgres.archive_command is set without a restore_command")
         }

@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use cluster_backup::Repository;
@@ -11,8 +12,19 @@ use cluster_backup::wal::{self, partial};
 use cluster_host::shell::quote_for_postgres as quote;
 use tokio::process::Command;
 
+use super::deadline::Deadline;
+
+/// A `restore_command` that takes longer than this to fail may have timed out.
+const PROMPT_MISS: Duration = Duration::from_secs(3);
+
 /// An open WAL archive.
-pub(super) enum Source {
+pub(super) struct Source {
+    pub(super) store: Store,
+    pub(super) deadline: Deadline,
+}
+
+/// How its files are read.
+pub(super) enum Store {
     /// A repository, and the system identifier of the database.
     Repository(Box<Repository>, u64),
     /// A standby's `restore_command`, and the data directory that it runs in.
@@ -30,12 +42,17 @@ pub(super) enum Fetched {
 
 impl Source {
     pub(super) async fn fetch(&self, name: &WalName, to: &Path) -> Result<Fetched> {
-        match self {
-            Source::Repository(repository, database) => {
-                Box::pin(from_repository(repository, *database, name, to)).await
+        let began = Instant::now();
+        let fetched = match &self.store {
+            Store::Repository(repository, database) => {
+                Box::pin(from_repository(repository, *database, name, to)).await?
             }
-            Source::Command(command, data_dir) => from_command(command, data_dir, name, to).await,
+            Store::Command(command, data_dir) => from_command(command, data_dir, name, to).await?,
+        };
+        if fetched != Fetched::Nothing || began.elapsed() < PROMPT_MISS {
+            self.deadline.note_answer();
         }
+        Ok(fetched)
     }
 }
 

@@ -1,17 +1,12 @@
 //! Extends the WAL of a sealed member from the archive, before a forced failover promotes it.
 
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use cluster_core::features::quorum_recovery::survey::Finding;
 use cluster_core::{ClusterState, Epoch, SealReport, WalEnd};
-use tokio::time::timeout;
 
 use crate::features::backups::wal_archive::WalArchive;
 use crate::reconcile::actions::{ActionContext, ActionExecutor, Error, failed_to};
-
-/// The archive may have been lost with the primary, and the request fails after 30 seconds.
-const READ_LIMIT: Duration = Duration::from_secs(15);
 
 impl ActionExecutor {
     /// Returns the new seal, or `None` if the WAL is unchanged. The operator has accepted data loss, so an
@@ -86,8 +81,6 @@ impl ActionExecutor {
             Ok(bytes) => bytes,
             Err(error) => return Finding::Unknown(error.to_string()),
         };
-        timeout(READ_LIMIT, archive.end(state, own, segment_bytes))
-            .await
-            .unwrap_or_else(|_| Finding::Unknown("it did not respond in time".to_owned()))
+        archive.end(&self.postgres, state, own, segment_bytes).await
     }
 }
