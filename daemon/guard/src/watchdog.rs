@@ -1,9 +1,9 @@
 //! The kernel or hardware watchdog, which resets the host if even the guard cannot run.
 //!
 //! The device is opened at the first lease and fed only when the deadline moves forward. It is
-//! disarmed (magic close `V`) only after a kill or a suspension is verified. The reset therefore
-//! comes at most one device timeout after the last renewal, so the timeout must be shorter than the
-//! lease.
+//! disarmed (magic close `V`) only after a kill or a suspension is verified, which happens shortly
+//! before the lease ends. The timeout should therefore equal the lease, rounded up. A shorter one resets
+//! the host in a network outage, and a longer one lets PostgreSQL outlive its lease if the guard hangs.
 
 use std::fs::{File, OpenOptions};
 use std::io::Write;
