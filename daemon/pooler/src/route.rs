@@ -207,7 +207,7 @@ pub async fn follow<Reply>(
                 Ok(Err(error)) => error,
                 Err(_elapsed) => "no response".to_owned(),
             };
-            Err((error, responds(&server).await))
+            Err((error, responds(&server, PING_LIMIT).await))
         };
         tokio::select! {
             changed = source.changed() => if changed.is_err() { return },
@@ -231,13 +231,13 @@ pub async fn follow<Reply>(
 
 /// Whether the postmaster runs. It closes an empty connection without a log entry, whereas the kernel
 /// alone would only accept it.
-async fn responds(server: &Address) -> bool {
+pub async fn responds(server: &Address, limit: Duration) -> bool {
     let ping = async {
         let mut socket = TcpStream::connect((server.host(), server.port())).await?;
         socket.shutdown().await?;
         socket.read(&mut [0]).await
     };
-    matches!(timeout(PING_LIMIT, ping).await, Ok(Ok(_)))
+    matches!(timeout(limit, ping).await, Ok(Ok(_)))
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 //! secrets, the transactions and sessions that a planned stop ends, and the sessions of lost clients.
 
 use std::fmt;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use crate::conf::conninfo::quote_identifier;
@@ -58,12 +58,13 @@ const DEFAULTS_HASH: &str = "\
 SELECT hashtext(concat(current_setting('TimeZone'), current_setting('DateStyle'), \
   string_agg(s::text, '' ORDER BY setdatabase, setrole))) FROM pg_db_role_setting s";
 
-/// Ending a wait for a standby would make its commit visible. An operator's own timeout has precedence.
+/// Ending a wait for a standby would make its commit visible. An operator's own timeout has precedence
+/// for a single client, but would never expire for a frozen host.
 const TERMINATE_LOST: &str = "\
 SELECT pid, pg_terminate_backend(pid) FROM pg_stat_activity \
-WHERE backend_type = 'client backend' AND host(client_addr) || ' ' || client_port = ANY($1) \
-  AND wait_event IS DISTINCT FROM 'SyncRep' \
-  AND (SELECT reset_val = '0' FROM pg_settings WHERE name = 'tcp_user_timeout')";
+WHERE backend_type = 'client backend' AND wait_event IS DISTINCT FROM 'SyncRep' \
+  AND (client_addr = ANY($2) OR host(client_addr) || ' ' || client_port = ANY($1) \
+    AND (SELECT reset_val = '0' FROM pg_settings WHERE name = 'tcp_user_timeout'))";
 
 /// A client's open transaction.
 #[derive(Clone, Debug)]
@@ -97,18 +98,22 @@ impl Sessions {
             .get(0))
     }
 
-    /// Terminates the sessions of these clients, and returns their process IDs.
+    /// Terminates the sessions of these clients and all from these hosts, and returns their process IDs.
     ///
     /// # Errors
     /// The server does not respond.
-    pub async fn terminate_lost(&self, clients: &[SocketAddr]) -> Result<Vec<i32>, Error> {
+    pub async fn terminate_lost(
+        &self,
+        clients: &[SocketAddr],
+        hosts: &[IpAddr],
+    ) -> Result<Vec<i32>, Error> {
         let clients = Vec::from_iter(
             clients
                 .iter()
                 .map(|it| format!("{} {}", it.ip(), it.port())),
         );
         let rows = self
-            .query(limits::STATEMENT, TERMINATE_LOST, &[&clients])
+            .query(limits::STATEMENT, TERMINATE_LOST, &[&clients, &hosts])
             .await?;
         Ok(rows.iter().map(|row| row.get(0)).collect())
     }

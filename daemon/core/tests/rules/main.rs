@@ -4,6 +4,7 @@ mod backups;
 mod cluster;
 mod commands;
 mod drills;
+mod endpoint;
 mod failover;
 mod history;
 mod keywords;

@@ -2,5 +2,7 @@
 
 pub mod dsn;
 pub(crate) mod findings;
+pub mod lost_members;
 pub mod pooler_hba;
+pub mod priority;
 pub mod state;

@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use cluster_core::PostgresStatus;
 use cluster_core::base::lease::BootTime;
+use cluster_core::features::endpoint::priority::primary_priority;
 use cluster_core::features::endpoint::state::setting::AddressKind;
 use cluster_core::features::status::reads::Unfit;
 use cluster_core::features::status::server_state::ServerState;
-use cluster_core::{Epoch, PostgresStatus};
 use cluster_pooler::services::NO_CLAIM;
 
 use super::is_isolated;
@@ -16,8 +17,6 @@ use crate::features::status::health::Health;
 use crate::fencing::lease::LeaseView;
 use crate::reconcile::local_status::LocalStatus;
 
-/// VRRP has 254 priorities.
-const EPOCH_PRIORITIES: u64 = 250;
 /// Lowers every configured priority to the minimum, but is not yet [`NO_CLAIM`].
 const LOWEST_PRIORITY: i64 = -250;
 
@@ -28,8 +27,8 @@ pub(super) enum Claim {
     Keep,
     /// Have the address unless another host does.
     Hold,
-    /// Take it even from the primary of an earlier epoch, whose daemon may hang.
-    Preempt(Epoch),
+    /// Take it with this priority, even from the primary of an earlier epoch, whose daemon may hang.
+    Preempt(u64),
 }
 
 impl Claim {
@@ -39,7 +38,7 @@ impl Claim {
             Claim::Release => NO_CLAIM.into(),
             Claim::Keep => LOWEST_PRIORITY,
             Claim::Hold => 0,
-            Claim::Preempt(epoch) => (1 + epoch.0 % EPOCH_PRIORITIES).cast_signed(),
+            Claim::Preempt(priority) => priority.cast_signed(),
         }
     }
 }
@@ -103,7 +102,9 @@ impl Claims {
                     .may_serve(granted.epoch, now, &status.times);
                 if has_lease && (is_primary || granted.fork.is_some()) {
                     self.primary_at = Some(now);
-                    return Claim::Preempt(granted.epoch);
+                    let priority =
+                        primary_priority(&status.state, &status.reports, &status.me, granted.epoch);
+                    return Claim::Preempt(priority);
                 }
             }
             Some(granted) if granted.is_activated => return Claim::Release,

@@ -70,7 +70,11 @@ impl EndpointTasks {
             }
         }
         if let Some(clients) = lost_at(self.postgres.options().port) {
-            let pids = self.postgres.sessions().terminate_lost(&clients).await?;
+            let pids = self
+                .postgres
+                .sessions()
+                .terminate_lost(&clients, &[])
+                .await?;
             if !pids.is_empty() {
                 tracing::info!(?pids, "terminated the sessions of lost clients");
             }

@@ -6,6 +6,7 @@ mod claims;
 mod connections;
 mod inputs;
 mod lost_clients;
+mod lost_members;
 mod previous_clients;
 mod profile;
 mod services;
@@ -92,6 +93,11 @@ impl EndpointTasks {
             "lost clients",
             Arc::clone(&tasks),
             Self::end_lost_sessions,
+        ));
+        io_runtime.spawn(auxiliary(
+            "lost members",
+            Arc::clone(&tasks),
+            Self::end_sessions_of_lost_members,
         ));
         let local = configured.and_then(|config| {
             let local = config.local.as_ref()?;
