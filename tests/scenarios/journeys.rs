@@ -124,11 +124,13 @@ journeys! {
         planned_work::planned::a_scheduled_switchover_survives_the_loss_of_the_raft_leader,
         planned_work::requests::paused_cluster_does_not_fail_over_until_resumed,
         runbooks::corrupt_member_is_recloned_after_switchover_if_primary,
+        failover::collations::a_mismatch_on_every_host_is_reported_and_blocks_no_failover,
     }
 
     /// Crashes, held replay, drills and a manual promotion.
     faults {
         replication::rejoin::crashed_primary_hands_its_unsent_wal_to_its_successor.without_load(),
+        endpoint::lost_members::a_frozen_host_loses_its_locks_but_one_without_a_daemon_does_not,
         failover::by_hand::manually_promoted_standby_is_killed_and_recloned,
         drills::failover::every_fault_is_survived_without_a_lost_row,
         membership::bootstrap::second_start_keeps_cluster_and_data,

@@ -196,17 +196,6 @@ SELECT name, current_setting(name) AS value, boot_val AS default, \
   coalesce(setting = boot_val, false) AS is_default FROM pg_settings \
 WHERE pending_restart ORDER BY name";
 
-/// The default locale of each database whose sort order can change, and the collation version on
-/// this host. The ICU locale column was renamed in PostgreSQL 17.
-pub(crate) const COLLATIONS: &str = "\
-SELECT DISTINCT locale, version FROM ( \
-  SELECT CASE datlocprovider WHEN 'i' \
-      THEN 'ICU ' || coalesce(to_jsonb(d) ->> 'datlocale', to_jsonb(d) ->> 'daticulocale') \
-      ELSE datcollate END AS locale, \
-    pg_database_collation_actual_version(oid) AS version \
-  FROM pg_database AS d WHERE datlocprovider IN ('c', 'i')) AS each \
-WHERE locale IS NOT NULL AND version IS NOT NULL";
-
 /// The server's version and start time.
 pub(crate) const SERVER_START: &str = "\
 SELECT current_setting('server_version') AS version, \

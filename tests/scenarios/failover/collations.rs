@@ -1,12 +1,16 @@
-//! A standby with a different collation library version, as after an OS upgrade. A preloaded
-//! library makes PostgreSQL see another ICU version.
+//! Collation libraries that do not match the data, as after an OS upgrade. A preloaded library makes
+//! one PostgreSQL see another ICU version, and an older recorded version has that effect on all.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use cluster_tests::{ClusterBuilder, WAIT_TIMEOUT, native, wait_until};
+use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, native, wait_until};
+
+use crate::status::readiness::wait_check;
+
+const CHECK: &str = "collation-versions";
 
 /// The ICU function that returns a collation's version. The symbol name ends with the library
 /// version.
@@ -54,21 +58,18 @@ fn l4_collation_mismatch_needs_permission_for_promotion() -> Result<()> {
     cluster.members[upgraded].start()?;
     cluster.wait_streaming(2, WAIT_TIMEOUT)?;
 
-    let wait_mismatch =
-        |cluster: &cluster_tests::Cluster, (member, version): (usize, &str), wanted: bool| {
-            let what = format!("{} has a collation mismatch: {wanted}", names[member]);
-            let by = format!("has collation version {version}");
-            wait_until(&what, WAIT_TIMEOUT, || {
-                let output = cluster.ctl(&["explain", &names[member]]);
-                let output = output.map_err(|error| format!("{error:#}"))?;
-                let is_reported = output.contains(&by) && output.contains("for locale ICU de,");
-                (is_reported == wanted).then_some(()).ok_or(output)
-            })
-        };
-    wait_mismatch(&cluster, (upgraded, "9.8 "), true)?;
-    let moved = |cluster: &cluster_tests::Cluster| {
-        cluster.ctl(&["switchover", "--to", &names[upgraded], "--yes"])
+    let wait_mismatch = |cluster: &Cluster, (member, version): (usize, &str), wanted: bool| {
+        let what = format!("{} has a collation mismatch: {wanted}", names[member]);
+        let by = format!("has collation version {version}");
+        wait_until(&what, WAIT_TIMEOUT, || {
+            let output = cluster.ctl(&["explain", &names[member]]);
+            let output = output.map_err(|error| format!("{error:#}"))?;
+            let is_reported = output.contains(&by) && output.contains("for locale ICU de,");
+            (is_reported == wanted).then_some(()).ok_or(output)
+        })
     };
+    wait_mismatch(&cluster, (upgraded, "9.8 "), true)?;
+    let moved = |cluster: &Cluster| cluster.ctl(&["switchover", "--to", &names[upgraded], "--yes"]);
     let refused = moved(&cluster).expect_err("its indexes would be wrong");
     let refused = format!("{refused:#}");
     ensure!(refused.contains("accept_other_collations"), "{refused}");
@@ -97,8 +98,11 @@ fn l4_collation_mismatch_needs_permission_for_promotion() -> Result<()> {
     moved(&cluster)?;
     let new = cluster.wait_replicating(2 * WAIT_TIMEOUT)?;
     ensure!(new == upgraded, "{} is the primary", names[new]);
-    // Now the other members have the mismatch.
+    wait_check(&cluster, &names[upgraded], CHECK, "failed", "database shop")?;
+    // The other members match the data until it has been sorted again.
     cluster.ctl(&["settings", "set", "accept_other_collations=", "--yes"])?;
+    cluster.ctl(&["switchover", "--to", &names[other], "--dry-run"])?;
+    cluster.sql(upgraded, "ALTER DATABASE shop REFRESH COLLATION VERSION")?;
     wait_mismatch(&cluster, (other, ""), true)?;
     let refused = cluster.ctl(&["switchover", "--to", &names[other], "--yes"]);
     let refused = format!(
@@ -106,5 +110,51 @@ fn l4_collation_mismatch_needs_permission_for_promotion() -> Result<()> {
         refused.expect_err("the target has the old collation version")
     );
     ensure!(refused.contains(" has 9.8"), "{refused}");
-    cluster.finish_with(&["failover", "host-differences", "promotable"])
+    cluster.finish_with(&["failover", CHECK, "promotable"])
 }
+
+/// Waits until the primary fails the check with `text`, and the standbys warn; or else until all pass.
+fn wait_everywhere(cluster: &Cluster, text: Option<&str>) -> Result<()> {
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
+    for (index, member) in cluster.members.iter().enumerate() {
+        let result = match text {
+            Some(_) if index == primary => "failed",
+            Some(_) => "warning",
+            None => "passed",
+        };
+        wait_check(cluster, &member.name, CHECK, result, text.unwrap_or(""))?;
+    }
+    Ok(())
+}
+
+fn a_mismatch_on_every_host_is_reported_and_blocks_no_failover(
+    cluster: &mut Cluster,
+) -> Result<()> {
+    let old = cluster.wait_replicating(WAIT_TIMEOUT)?;
+    let create = "CREATE COLLATION swedish (provider = icu, locale = 'sv', version = '1.0')";
+    cluster.sql(old, create)?;
+    cluster.sql(
+        old,
+        "CREATE TABLE people (name text COLLATE swedish UNIQUE)",
+    )?;
+    wait_everywhere(cluster, Some("1.0 is recorded in database postgres"))?;
+
+    cluster.members[old].kill_host()?;
+    cluster.wait_other_primary(old, WAIT_TIMEOUT)?;
+    cluster.members[old].start()?;
+    let new = cluster.wait_replicating(WAIT_TIMEOUT)?;
+    cluster.sql(new, "REINDEX TABLE people")?;
+    cluster.sql(new, "ALTER COLLATION swedish REFRESH VERSION")?;
+    wait_everywhere(cluster, None)?;
+
+    // A database's default is compared even if nobody can log in to it.
+    let create = "CREATE DATABASE shop TEMPLATE template0 LOCALE_PROVIDER icu ICU_LOCALE 'de' \
+                  COLLATION_VERSION '2.0' ALLOW_CONNECTIONS false";
+    cluster.sql(new, create)?;
+    wait_everywhere(cluster, Some("2.0 is recorded in database shop"))?;
+    cluster.sql(new, "ALTER DATABASE shop REFRESH COLLATION VERSION")?;
+    wait_everywhere(cluster, None)?;
+    cluster.sql(new, "DROP DATABASE shop")?;
+    Ok(())
+}
+step!(a_mismatch_on_every_host_is_reported_and_blocks_no_failover);

@@ -3,7 +3,7 @@
 mod blocked_calls;
 pub mod by_hand;
 mod closed_server;
-mod collations;
+pub mod collations;
 mod databases;
 pub mod fencing;
 pub mod impaired;

@@ -641,8 +641,12 @@ impl World {
             .memory
             .reported_seal(&self.observed(node, &observation), running);
         let retries = &daemon.memory.retries;
-        let not_promotable =
-            promotion_blockers(&self.view(node, &observation), retries, None, None);
+        let not_promotable = promotion_blockers(
+            &self.view(node, &observation),
+            retries,
+            None,
+            &Default::default(),
+        );
         let mut health = observation
             .health
             .take()

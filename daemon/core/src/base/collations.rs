@@ -1,35 +1,23 @@
-//! Collation library versions, compared between hosts before a promotion.
+//! Compares a host's collation libraries with the versions that the databases have recorded.
 //!
-//! The sort order of text can change with the version of glibc or ICU. A standby is a physical
-//! copy, so its indexes use the order of the primary's host. A server that sorts differently misses
-//! rows in index scans and accepts duplicates in unique indexes.
+//! The sort order of text can change with the version of glibc or ICU. A server that sorts differently
+//! from the one that built an index misses rows in index scans and accepts duplicates.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::check::CheckResult;
 use super::ids::MemberName;
 
-/// The collation version that PostgreSQL reports on one host for each database's default locale:
-/// `de_DE.UTF-8` → `2.36`, `ICU de` → `153.120`. Locales with a fixed order (`C`) are omitted.
+/// The databases that a message names for each version.
+const MAX_NAMED: usize = 5;
+
+/// The version that one host has for each locale: `de_DE.UTF-8` → `2.36`, `ICU de` → `153.120`.
+/// Locales with a fixed order (`C`) are omitted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Collations(pub BTreeMap<String, String>);
-
-impl Collations {
-    /// The first locale whose version differs, as (locale, own version, other version). A locale
-    /// that only one side has is ignored, because its database may have just been created.
-    pub fn difference<'a>(&'a self, other: &'a Collations) -> Option<(&'a str, &'a str, &'a str)> {
-        self.0.iter().find_map(|(locale, own_version)| {
-            let other = other.0.get(locale)?;
-            (own_version != other).then_some((
-                locale.as_str(),
-                own_version.as_str(),
-                other.as_str(),
-            ))
-        })
-    }
-}
 
 /// The collation versions of the latest primary, as last seen by a member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,69 +28,99 @@ pub struct PrimaryCollations {
     pub collations: Collations,
 }
 
-impl PrimaryCollations {
-    /// Why `member` must not be promoted. `own` is `None` until its running server has reported its
-    /// versions. The last primary itself is always eligible, so that a primary can be chosen after
-    /// all hosts were upgraded at once.
-    pub fn promotion_blocker(
-        &self,
-        member: &MemberName,
-        own: Option<&Collations>,
-    ) -> Option<String> {
-        let primary = &self.member;
-        if primary == member || self.collations.0.is_empty() {
-            return None;
-        }
-        let Some(own) = own else {
-            return Some(format!(
-                "has not compared its collation versions with {primary}'s yet, which needs a \
-                 running server (override with the setting accept_other_collations)"
-            ));
+/// A collation in use whose version on this host is not the one that its database has recorded.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Mismatch {
+    /// The database's name.
+    pub database: String,
+    /// The quoted name of the collation, or `None` for the database's default.
+    pub collation: Option<String>,
+    /// Its key in [`Collations`].
+    pub locale: String,
+    /// The version in the catalog.
+    pub recorded: String,
+    /// The version on this host.
+    pub actual: String,
+}
+
+impl Mismatch {
+    fn remedy(&self) -> String {
+        let database = format!("\"{}\"", self.database.replace('"', "\"\""));
+        let refresh = match &self.collation {
+            Some(collation) => format!("ALTER COLLATION {collation} REFRESH VERSION"),
+            None => format!("ALTER DATABASE {database} REFRESH COLLATION VERSION"),
         };
-        let (locale, own_version, primary_version) = own.difference(&self.collations)?;
-        Some(format!(
-            "has collation version {own_version} for locale {locale}, but {primary} has {primary_version}: \
-             indexes would be corrupt (override with the setting accept_other_collations)"
-        ))
+        format!(
+            "once the primary has this version, connect to the database {database} there, run \
+             `REINDEX DATABASE {database}` and then `{refresh}`, and repeat that for any other \
+             database. Or install the recorded version on this host"
+        )
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+/// What a member knows about the sort order of its data.
+#[derive(Clone, Debug, Default)]
+pub struct CollationFacts {
+    /// The mismatches of the databases' defaults. `None` until the running server has answered.
+    pub defaults: Option<Vec<Mismatch>>,
+    /// The mismatches of the collations that columns, indexes and domains name.
+    pub objects: Vec<Mismatch>,
+    /// Whether `objects` covers every database.
+    pub has_all_objects: bool,
+    /// The versions of the last primary that reported them.
+    pub of_primary: Option<PrimaryCollations>,
+}
 
-    #[test]
-    fn collation_version_mismatch_blocks_promotion() {
-        let map = |pairs: &[(&str, &str)]| {
-            let pairs = pairs
-                .iter()
-                .map(|(a, b)| ((*a).to_owned(), (*b).to_owned()));
-            Collations(pairs.collect())
+impl CollationFacts {
+    fn mismatches(&self) -> impl Iterator<Item = &Mismatch> {
+        self.defaults.iter().flatten().chain(&self.objects)
+    }
+
+    /// The result of the check `collation-versions`, or `None` if it is not known.
+    pub fn check(&self) -> Option<CheckResult> {
+        let Some(first) = self.mismatches().next() else {
+            let is_complete = self.defaults.is_some() && self.has_all_objects;
+            return is_complete.then_some(CheckResult::Passed);
         };
-        let name = |name: &str| name.parse::<MemberName>().expect("valid name");
-        let primary = PrimaryCollations {
-            member: name("m1"),
-            collations: map(&[("de_DE.UTF-8", "2.36"), ("ICU de", "153.120")]),
-        };
-        let blocker =
-            |member: &str, own: &Collations| primary.promotion_blocker(&name(member), Some(own));
-        let other = map(&[("ICU de", "153.120"), ("de_DE.UTF-8", "2.41")]);
-        let reason = blocker("m2", &other).expect("collation mismatch");
-        assert!(
-            reason.contains("version 2.41 for locale de_DE.UTF-8, but m1 has 2.36"),
-            "{reason}"
-        );
-        assert_eq!(
-            blocker("m1", &other),
-            None,
-            "the primary stays eligible after an upgrade"
-        );
-        for alike in [
-            primary.collations.clone(),
-            map(&[]),
-            map(&[("ICU de", "153.120"), ("ICU sv", "9")]),
-        ] {
-            assert_eq!(blocker("m2", &alike), None, "{alike:?}");
+        let mut users = BTreeMap::<_, BTreeSet<&str>>::new();
+        for it in self.mismatches() {
+            let versions = (&it.locale, &it.actual, &it.recorded);
+            users.entry(versions).or_default().insert(&it.database);
         }
+        let problems = users.into_iter().map(|((locale, actual, recorded), all)| {
+            let mut names = Vec::from_iter(all.iter().copied().take(MAX_NAMED)).join(", ");
+            if all.len() > MAX_NAMED {
+                names += &format!(" and {} more", all.len() - MAX_NAMED);
+            }
+            format!("locale {locale} has version {actual}, but {recorded} is recorded in database {names}")
+        });
+        Some(CheckResult::of(&Vec::from_iter(problems), &first.remedy()))
+    }
+
+    /// Why `member` must not be promoted: it would corrupt indexes that were right on the last primary.
+    /// A mismatch that the primary had too is no reason. That primary itself is always eligible, so
+    /// that one can be chosen after all hosts were upgraded at once.
+    pub fn promotion_blocker(&self, member: &MemberName) -> Option<String> {
+        let PrimaryCollations {
+            member: primary,
+            collations: Collations(versions),
+        } = self.of_primary.as_ref()?;
+        if primary == member || versions.is_empty() {
+            return None;
+        }
+        let cause = if self.defaults.is_none() {
+            "has not compared its collation versions yet, which needs a running server".to_owned()
+        } else {
+            let was_right = |it: &&Mismatch| versions.get(&it.locale) == Some(&it.recorded);
+            let it = self.mismatches().find(was_right)?;
+            format!(
+                "has collation version {} for locale {}, but {primary} has {}: the indexes of \
+                 database {} would be corrupt",
+                it.actual, it.locale, it.recorded, it.database
+            )
+        };
+        Some(format!(
+            "{cause} (override with the setting accept_other_collations)"
+        ))
     }
 }

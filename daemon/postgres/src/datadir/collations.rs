@@ -1,28 +1,53 @@
 //! Collation library versions on this host and on the latest primary.
 
-use cluster_core::base::collations::{Collations, PrimaryCollations};
+use cluster_core::base::collations::{Collations, Mismatch, PrimaryCollations};
 
-use crate::{Error, Sessions, StateDir, limits, sql};
+use crate::session::Text;
+use crate::yielding::RAW_DATABASE_NAME;
+use crate::{Error, Sessions, StateDir, limits};
 
 /// Stores the last versions reported by a primary, for a daemon that starts while there is no
 /// primary.
 const FILE: &str = "primary-collations.json";
 
+/// Follows `SELECT name,`. It needs no login to the databases. The column of the ICU locale was renamed
+/// in PostgreSQL 17, and a limit of -2 marks a database that is half dropped.
+const DEFAULTS: &str = "\
+CASE datlocprovider WHEN 'i' \
+    THEN 'ICU ' || substring(row_to_json(d)::text FROM '\"dat(?:icu)?locale\":\"([^\"]*)') \
+    ELSE datcollate END AS locale, \
+  datcollversion AS recorded, pg_database_collation_actual_version(oid) AS actual \
+FROM pg_database d WHERE datlocprovider IN ('c', 'i') AND datconnlimit <> -2 ORDER BY datname";
+
 impl Sessions {
-    /// The collation versions of the running server. Empty before PostgreSQL 15, which does not
-    /// report them.
+    /// This host's versions of the databases' default collations, and those that a database has recorded
+    /// differently. Both are empty before PostgreSQL 15, which records none.
     ///
     /// # Errors
     /// The server does not respond.
-    pub async fn collations(&self) -> Result<Collations, Error> {
+    pub async fn collations(&self) -> Result<(Collations, Vec<Mismatch>), Error> {
+        let (mut versions, mut mismatches) = (Collations::default(), Vec::new());
         if !self.binaries.major().reports_collation_versions() {
-            return Ok(Collations::default());
+            return Ok((versions, mismatches));
         }
-        let rows = self.query(limits::STATEMENT, sql::COLLATIONS, &[]).await?;
-        let rows = rows
-            .iter()
-            .map(|row| (row.get("locale"), row.get("version")));
-        Ok(Collations(rows.collect()))
+        let query = format!("SELECT {RAW_DATABASE_NAME}, {DEFAULTS}");
+        for row in self.query(limits::STATEMENT, &query, &[]).await? {
+            let text = |column: &str| row.get::<_, Option<Text>>(column).map(|it| it.0);
+            let Some((locale, actual)) = text("locale").zip(text("actual")) else {
+                continue;
+            };
+            versions.0.insert(locale.clone(), actual.clone());
+            if let Some(recorded) = text("recorded").filter(|it| *it != actual) {
+                mismatches.push(Mismatch {
+                    database: String::from_utf8_lossy(row.get(0)).into_owned(),
+                    collation: None,
+                    locale,
+                    recorded,
+                    actual,
+                });
+            }
+        }
+        Ok((versions, mismatches))
     }
 }
 

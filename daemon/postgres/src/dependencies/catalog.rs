@@ -49,16 +49,18 @@ SELECT CASE locktype WHEN 'object' THEN objid ELSE database END FROM pg_locks \
 WHERE relation < 16384 AND mode = 'AccessExclusiveLock' \
   OR locktype = 'object' AND classid = 'pg_database'::regclass AND mode IN ('ShareLock', 'AccessExclusiveLock')";
 
-/// The libraries and collations that this database uses, with the SQL name of each collation. Language
-/// 13 is C, and initdb's extensions have OIDs from 12000. Before PostgreSQL 15, only a collation can
-/// tell the version of the database's locale.
+/// The libraries and collations that this database uses, with the SQL name and the recorded version of
+/// each collation. Language 13 is C, and initdb's extensions have OIDs from 12000. `pg_depend` omits
+/// the collations below that, such as `unicode`. Before PostgreSQL 15, only the collation that initdb
+/// made for the database's locale can tell its version.
 pub(super) const USED: &str = "\
-SELECT DISTINCT probin, NULL FROM pg_proc WHERE oid >= 12000 AND prolang = 13 AND probin IS NOT NULL \
+SELECT DISTINCT probin, NULL, NULL FROM pg_proc WHERE oid >= 12000 AND prolang = 13 AND probin IS NOT NULL \
 UNION ALL SELECT concat_ws(' ', CASE collprovider WHEN 'i' THEN 'ICU' END, collcollate, \
     nullif(collctype, collcollate), to_jsonb(c) ->> 'colllocale', to_jsonb(c) ->> 'colliculocale'), \
-  oid::regcollation::text FROM pg_collation c \
+  oid::regcollation::text, collversion FROM pg_collation c \
 WHERE collprovider IN ('c', 'i') AND collencoding IN (-1, pg_char_to_encoding(getdatabaseencoding())) \
   AND (oid IN (SELECT refobjid FROM pg_depend WHERE refclassid = 'pg_collation'::regclass AND deptype = 'n') \
+    OR oid < 12000 AND collversion IS NOT NULL AND EXISTS (SELECT FROM pg_index WHERE c.oid = ANY (indcollation)) \
     OR current_setting('server_version_num')::int < 150000 \
       AND collname = replace(current_setting('lc_collate', true), 'UTF-8', 'utf8'))";
 

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_core::base::collations::Collations;
+use cluster_core::base::collations::{Collations, Mismatch};
 use cluster_core::features::status::host::DependencyIndex;
 use tokio::time::Instant;
 
@@ -41,6 +41,8 @@ struct Database {
     writes: (i64, i64),
     inspected_at: Option<Instant>,
     uses: BTreeSet<Dependency>,
+    /// The locale and the recorded version of each collation in use, by its SQL name.
+    recorded: BTreeMap<String, (String, String)>,
     /// Since when inspections fail, and why.
     error: Option<(Instant, String)>,
 }
@@ -111,6 +113,9 @@ impl Dependencies {
     /// Repeats all tests in the next pass, because the server has started or changed its role.
     pub fn server_changed(&mut self, is_primary: bool) {
         (self.is_primary, self.tested_at) = (is_primary, None);
+        for test in self.tests.values_mut() {
+            test.is_compared = false;
+        }
     }
 
     /// Runs one pass. `libraries` are needed in addition to those that the catalogs name.
@@ -234,12 +239,38 @@ impl Dependencies {
         Some(Collations(versions.collect())).filter(|found| !found.0.is_empty())
     }
 
-    /// The list that a primary shares with its standbys.
+    /// The collations whose version on this host is not the recorded one, and whether all were compared.
+    pub fn mismatches(&self) -> (Vec<Mismatch>, bool) {
+        let (mut found, mut is_complete) = (Vec::new(), true);
+        for database in self.databases.values() {
+            is_complete &= database.inspected_at.is_some();
+            for (collation, (locale, recorded)) in &database.recorded {
+                let test = self.tests.get(&Dependency::Collation(locale.clone()));
+                is_complete &= test.is_some_and(|test| test.is_compared);
+                let actual = test.and_then(|test| test.version.as_ref());
+                found.extend(actual.filter(|it| *it != recorded).map(|actual| Mismatch {
+                    database: database.name.clone(),
+                    collation: Some(collation.clone()),
+                    locale: locale.clone(),
+                    recorded: recorded.clone(),
+                    actual: actual.clone(),
+                }));
+            }
+        }
+        (found, is_complete)
+    }
+
+    /// The list that a primary shares with its standbys. It also shows them a `REFRESH VERSION`.
     pub fn index(&self) -> DependencyIndex {
         let users = self.first_users().into_iter();
-        users
-            .map(|(dependency, oid)| (crc32c::crc32c(dependency.to_string().as_bytes()), oid))
-            .collect()
+        let mut users = BTreeMap::from_iter(users.map(|(used, oid)| (used.to_string(), oid)));
+        for (oid, database) in &self.databases {
+            for (locale, version) in database.recorded.values() {
+                users.entry(format!("{locale} {version}")).or_insert(*oid);
+            }
+        }
+        let checksum = |(text, oid): (String, u32)| (crc32c::crc32c(text.as_bytes()), oid);
+        users.into_iter().map(checksum).collect()
     }
 
     fn first_users(&self) -> BTreeMap<Dependency, u32> {
@@ -394,14 +425,18 @@ impl Dependencies {
         let Some(session) = test.record(login)? else {
             return Ok(());
         };
-        let mut uses = BTreeMap::new();
+        let (mut uses, mut recorded) = (BTreeMap::new(), BTreeMap::new());
         for row in session.query(SESSION_LIMIT, catalog::USED, &[]).await? {
-            match (row.get::<_, Text>(0).0, row.get::<_, Option<Text>>(1)) {
-                (name, Some(sql_name)) => uses.insert(Dependency::Collation(name), sql_name.0),
-                (name, None) => uses.insert(Dependency::Library(name), String::new()),
+            let text = |index: usize| row.get::<_, Option<Text>>(index).map(|it| it.0);
+            let name = row.get::<_, Text>(0).0;
+            let Some(sql_name) = text(1) else {
+                uses.insert(Dependency::Library(name), String::new());
+                continue;
             };
+            recorded.extend(text(2).map(|version| (sql_name.clone(), (name.clone(), version))));
+            uses.insert(Dependency::Collation(name), sql_name);
         }
-        database.uses = uses.keys().cloned().collect();
+        (database.uses, database.recorded) = (uses.keys().cloned().collect(), recorded);
         for dependency in uses.keys().chain(&self.shared) {
             let test = self.tests.entry(dependency.clone()).or_default();
             match dependency {

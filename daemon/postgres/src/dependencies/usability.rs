@@ -16,6 +16,8 @@ pub(super) struct Test {
     pub failure: Option<String>,
     /// The version of a collation.
     pub version: Option<String>,
+    /// Whether `version` is that of the running server.
+    pub is_compared: bool,
     pub lost_sessions: u8,
 }
 
@@ -43,6 +45,7 @@ impl Test {
                 .await,
         )?;
         self.version = row.and_then(|row| row.get(0));
+        self.is_compared = true;
         Ok(())
     }
 

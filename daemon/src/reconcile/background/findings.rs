@@ -6,7 +6,7 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use cluster_core::base::check::CheckResult;
-use cluster_core::base::collations::{Collations, PrimaryCollations};
+use cluster_core::base::collations::{CollationFacts, Collations};
 use cluster_core::base::finding::Code;
 use cluster_core::base::progress::Progress;
 use cluster_core::base::slot::SlotReport;
@@ -66,7 +66,7 @@ pub(crate) struct Inner {
     slot_listing: Option<SlotListing>,
     own_slots: Option<Slots>,
     pub(crate) remote_slots: PrimarySlots,
-    pub(super) of_primary: Option<PrimaryCollations>,
+    collations: Arc<CollationFacts>,
     pub(crate) checks: Evidence,
 }
 
@@ -265,13 +265,12 @@ impl Findings {
         self.lock().health.failover.collations = found;
     }
 
-    pub(crate) fn set_collations_of_primary(&self, collations: Option<PrimaryCollations>) {
-        self.lock().of_primary = collations;
+    pub(crate) fn edit_collation_facts(&self, edit: impl FnOnce(&mut CollationFacts)) {
+        edit(Arc::make_mut(&mut self.lock().collations));
     }
 
-    /// The collations of the last primary that reported them.
-    pub(crate) fn collations_of_primary(&self) -> Option<PrimaryCollations> {
-        self.lock().of_primary.clone()
+    pub(crate) fn collation_facts(&self) -> Arc<CollationFacts> {
+        Arc::clone(&self.lock().collations)
     }
 
     pub(crate) fn set_slots(&self, found: Vec<SlotReport>, listing: Option<SlotListing>) {

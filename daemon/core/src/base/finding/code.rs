@@ -106,6 +106,7 @@ codes! {
     AccessFiles [] "The generated access rules were edited on {}",
     HbaOrder [Advisory] "An access rule can never match on {}",
     DatabaseDependencies [] "{} may not be able to serve every database",
+    CollationVersions [] "Text indexes may give wrong results on {}",
     DataDirectory [] "The data directory of {} cannot be used",
     DataLayout [Advisory] "The data directory of {} has a link or mount that cannot be copied",
     DataIntegrity [] "{} shows signs of data corruption",

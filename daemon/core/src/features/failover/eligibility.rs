@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::member::storage::promotion_obstacle;
-use crate::base::collations::PrimaryCollations;
+use crate::base::collations::{CollationFacts, PrimaryCollations};
 use crate::base::finding::Code;
 use crate::base::lease::BootTime;
 use crate::base::{MemberName, PostgresStatus};
@@ -23,7 +23,7 @@ pub fn promotion_blockers(
     view: &MemberView,
     retries: &Retries,
     refused_at: Option<BootTime>,
-    collations: Option<&PrimaryCollations>,
+    collations: &CollationFacts,
 ) -> Vec<String> {
     let health = view.health;
     let was_refused = refused_at.is_some_and(|at| view.now.since(at) < PRE_PROMOTE_RETRY_DELAY);
@@ -44,10 +44,8 @@ pub fn promotion_blockers(
         health.membership.is_leaving.then_some("is shutting down"),
     ];
     let mismatch = collations
-        .filter(|_| !view.state.settings.accept_other_collations)
-        .and_then(|primary| {
-            primary.promotion_blocker(view.me, health.failover.collations.as_ref())
-        });
+        .promotion_blocker(view.me)
+        .filter(|_| !view.state.settings.accept_other_collations);
     missing
         .map(|missing| format!("has incomplete data: {}", missing.message))
         .chain(conditions.into_iter().flatten().map(str::to_owned))
@@ -68,10 +66,14 @@ pub fn updated_collations(
     let member = &state.granted().filter(|it| it.is_activated)?.holder;
     let seen = reports.get(member);
     let seen = seen.filter(|seen| seen.age <= state.settings.times().lease)?;
-    let reported = seen.report.health.failover.collations.as_ref()?;
+    let health = &seen.report.health;
+    let of_defaults = health.failover.collations.as_ref()?;
+    let of_objects = health.status.host.iter().flat_map(|it| &it.collations);
     let earlier = known.filter(|known| known.member == *member);
     let mut collations = earlier.map(|it| it.collations.clone()).unwrap_or_default();
-    collations.0.extend(reported.0.clone());
+    for reported in of_objects.chain([of_defaults]) {
+        collations.0.extend(reported.0.clone());
+    }
     let member = member.clone();
     Some(PrimaryCollations { member, collations }).filter(|latest| Some(latest) != known)
 }

@@ -42,12 +42,13 @@ impl Limitations {
             )
         };
         let mut found = Limitations::differences(view, own);
-        found
-            .databases
-            .extend(failure(Code::DatabaseDependencies.name()));
-        found
-            .databases
-            .extend(failure(Code::EndpointAddresses.name()));
+        let of_databases = [
+            Code::DatabaseDependencies,
+            Code::CollationVersions,
+            Code::EndpointAddresses,
+        ];
+        let failures = of_databases.map(|code| failure(code.name()));
+        found.databases.extend(failures.into_iter().flatten());
         found.slots = lost_slots(view, own);
         found.archiving.extend(
             failure(Code::BackupConfiguration.name()).or_else(|| failure(Code::Repository.name())),
@@ -70,9 +71,6 @@ impl Limitations {
                 .collect(),
         };
         let mut found = Limitations::default();
-        if let Some(primary) = primary.filter(|_| !view.state.settings.accept_other_collations) {
-            found.databases.extend(other_collation(own, primary));
-        }
         let mut listed = Vec::new();
         for other in others {
             let (Some(ours), Some(theirs)) = (&own.health.status.host, &other.health.status.host)
@@ -154,24 +152,6 @@ fn last_primary<'a>(view: &ClusterView<'a>) -> Option<&'a MemberReport> {
     let holder = view.state.latest_epoch.as_ref().map(|epoch| &epoch.holder);
     let name = view.state.standby_leader.as_ref().or(holder)?;
     view.reports.get(name).map(|seen| &*seen.report)
-}
-
-fn other_collation(own: &MemberReport, primary: &MemberReport) -> Option<String> {
-    let [ours, theirs] = [own, primary].map(|report| {
-        let of_objects = report
-            .health
-            .status
-            .host
-            .as_ref()
-            .and_then(|host| host.collations.as_ref());
-        [report.health.failover.collations.as_ref(), of_objects]
-    });
-    let mut pairs = ours.into_iter().zip(theirs);
-    let (name, ours, theirs) = pairs.find_map(|(ours, theirs)| ours?.difference(theirs?))?;
-    Some(format!(
-        "collation {name} has version {ours}, but {theirs} on {}",
-        primary.member
-    ))
 }
 
 /// Whether another member is the standby leader and has the slot. PostgreSQL does not synchronize

@@ -40,7 +40,7 @@ macro_rules! simple_settings {
                 /// Whether sessions on a standby survive its promotion. Their writes are safe, but until the
                 /// epoch is activated they may read rows that a later primary lacks.
                 keep_standby_sessions: bool = false,
-                /// Whether a member whose collation library version differs from the primary's may be promoted.
+                /// Whether a member may be promoted whose collation library does not match the data, unlike the primary's.
                 /// Default: no, because its indexes would be corrupt.
                 #[serde(skip_serializing_if = "std::ops::Not::not")]
                 accept_other_collations: bool = false,

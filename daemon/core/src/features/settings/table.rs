@@ -206,7 +206,7 @@ pub static SETTINGS: &[Descriptor] = &[
         .rejecting(1, 59_999,
             "must be at least 1min, to outlast a reboot (or 0 to keep slots indefinitely)"),
     setting!("accept_other_collations", accept_other_collations, BOOLEAN,
-        "Whether a member whose collation library version differs from the primary's may be promoted. \
+        "Whether a member may be promoted whose collation library does not match the data, although the primary's does. \
          Its text indexes may be corrupt.")
         .with_listing(Listed::LastIfChanged),
     setting!("endpoint", endpoint, ENDPOINT,

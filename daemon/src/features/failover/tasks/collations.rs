@@ -1,9 +1,11 @@
-//! Tracks the collation versions of this host and of the primary. A host that sorts text differently
-//! must not be promoted.
+//! Compares this host's collation versions with those of the data, and remembers those of the primary.
 
 use std::time::Duration;
 
 use cluster_core::PostgresStatus;
+use cluster_core::base::check::CheckResult;
+use cluster_core::base::collations::CollationFacts;
+use cluster_core::base::finding::Code;
 use cluster_core::features::failover::eligibility::updated_collations;
 use tokio::time::timeout;
 
@@ -25,20 +27,43 @@ impl BackgroundTasks {
     /// Reads the stored versions of the primary. The member's first report depends on them.
     pub(crate) fn load_collations_of_primary(&self) {
         let stored = self.postgres.state_dir().collations_of_primary();
-        self.findings.set_collations_of_primary(stored);
+        self.findings
+            .edit_collation_facts(|it| it.of_primary = stored);
     }
 
-    /// Queries the local versions, at once after every start of the server.
+    /// Records a part of the comparison. Without a result, a pass expires and a failure ends at once.
+    pub(super) fn record_collations(&self, edit: impl FnOnce(&mut CollationFacts)) {
+        let before = self.findings.collation_facts().check();
+        self.findings.edit_collation_facts(edit);
+        match (self.findings.collation_facts().check(), before) {
+            (Some(result), _) => self
+                .findings
+                .set_check(Code::CollationVersions, Some(result)),
+            (None, Some(CheckResult::Failed(_))) => {
+                self.findings.forget_check(Code::CollationVersions)
+            }
+            (None, _) => {}
+        }
+    }
+
+    /// Compares the databases' defaults, at once after every start of the server. A failure stays while
+    /// the server is down.
     pub(crate) async fn watch_own_collations(mut self) {
+        self.findings
+            .require_check(Code::CollationVersions, QUERY_INTERVAL);
         let phase = |status: &PostgresStatus| (role(status), is_down(status));
         loop {
             let (running, is_down) = phase(&self.postgres_status.borrow());
             let mut delay = QUERY_INTERVAL;
             if is_down {
                 self.findings.set_collations(None);
+                self.findings.edit_collation_facts(|it| it.defaults = None);
             } else if running.is_some() {
                 match self.postgres.sessions().collations().await {
-                    Ok(found) => self.findings.set_collations(Some(found)),
+                    Ok((versions, mismatches)) => {
+                        self.findings.set_collations(Some(versions));
+                        self.record_collations(|it| it.defaults = Some(mismatches));
+                    }
                     Err(error) => {
                         tracing::debug!(%error, "could not query the collation versions");
                         if self.findings.lock().health.failover.collations.is_none() {
@@ -58,9 +83,9 @@ impl BackgroundTasks {
     /// Stores the versions that the primary reports.
     pub(crate) async fn watch_collations_of_primary(mut self) {
         while self.merged.changed().await.is_ok() {
-            let known = self.findings.collations_of_primary();
+            let known = self.findings.collation_facts();
             let (applied, reports) = (self.state.borrow().clone(), self.merged.borrow().clone());
-            let latest = updated_collations(known.as_ref(), &applied.state, &reports);
+            let latest = updated_collations(known.of_primary.as_ref(), &applied.state, &reports);
             let Some(latest) = latest else {
                 continue;
             };
@@ -68,7 +93,8 @@ impl BackgroundTasks {
             if let Err(error) = state_dir.store_collations_of_primary(&latest) {
                 tracing::warn!(%error, "could not store the primary's collation versions");
             }
-            self.findings.set_collations_of_primary(Some(latest));
+            self.findings
+                .edit_collation_facts(|it| it.of_primary = Some(latest));
         }
     }
 }

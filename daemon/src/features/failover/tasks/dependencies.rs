@@ -74,6 +74,8 @@ impl BackgroundTasks {
                     .await
                 {
                     Ok(()) => {
+                        let compared = found.mismatches();
+                        self.record_collations(|it| (it.objects, it.has_all_objects) = compared);
                         if let Some(mut problems) = found.problems() {
                             if problems.is_empty() {
                                 problems = omitted.problems(&self.configured_libraries());

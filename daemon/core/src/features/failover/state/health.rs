@@ -32,7 +32,7 @@ pub struct FailoverHealth {
     /// Set while its data is incomplete.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub missing_volume: Option<Box<MissingVolume>>,
-    /// The host's collation versions, or `None` if they are not known.
+    /// The host's versions of the databases' default collations, or `None` if they are not known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub collations: Option<Collations>,
     /// The members that have just called this one. A member without a Raft leader calls all others.

@@ -54,10 +54,14 @@ pub(super) fn of_member<'a>(
         );
     }
     found.extend(of_host(view, report));
+    // The standbys' hosts get a new operating system first, and that rollout must be able to continue.
+    let is_follower = !matches!(report.postgres, PostgresStatus::Primary(_))
+        && view.state.current_standby_leader() != Some(&report.member);
+    let warns = |code: Code| code.is_advisory() || code == Code::CollationVersions && is_follower;
     for (name, result) in &report.health.status.checks {
         let outcome = match result.problem().cloned() {
             None => Outcome::Passed,
-            Some(problem) if Code::of(name).is_advisory() => Outcome::Warning(problem),
+            Some(problem) if warns(Code::of(name)) => Outcome::Warning(problem),
             Some(problem) => Outcome::Failed(problem),
         };
         found.push((name, outcome));
