@@ -34,6 +34,23 @@ impl Status {
         self.0["summary"]["verdict"] == "healthy"
     }
 
+    /// The sentence that follows the verdict.
+    pub fn headline(&self) -> &str {
+        text(&self.0["summary"]["headline"])
+    }
+
+    /// Whether the verdict says that `member` accepts writes.
+    pub fn accepts_writes(&self, member: &str) -> bool {
+        self.0["summary"]["verdict"] != "unavailable" && self.0["primary"] == member
+    }
+
+    /// Whether the state of `member` is one in which its server answers queries.
+    pub fn is_up(&self, member: &str) -> bool {
+        let states = ["running", "streaming", "in archive recovery"];
+        items(&self.0["members"])
+            .any(|it| it["name"] == member && states.contains(&text(&it["state"])))
+    }
+
     /// Whether routine work has no effects left.
     pub fn is_settled(&self) -> bool {
         items(&self.0["summary"]["expected"]).next().is_none()

@@ -192,7 +192,7 @@ impl Member {
     }
 
     /// The volume's path. Fails unless it is a separate mount.
-    fn mounted_volume(&self) -> Result<PathBuf> {
+    pub(super) fn mounted_volume(&self) -> Result<PathBuf> {
         let mounts = fs::read_to_string("/proc/mounts").context("read mounts")?;
         let volume = self.volume();
         if !mounts.contains(&format!(" {} ", volume.display())) {

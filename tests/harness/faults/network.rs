@@ -43,6 +43,8 @@ pub enum Cut {
     All,
     /// Traffic to and from these addresses.
     Peers(Vec<String>),
+    /// Packets of more than this many bytes, to and from these addresses: an MTU black hole.
+    Larger(Vec<String>, u16),
     /// Incoming traffic from these addresses.
     From(Vec<String>),
     /// Outgoing traffic to these addresses.
@@ -176,6 +178,9 @@ pub fn cut(namespace: &str, what: &Cut) -> Result<()> {
             format!("incoming ip saddr {} drop", set(peers)),
             format!("outgoing ip daddr {} drop", set(peers)),
         ],
+        Cut::Larger(peers, bytes) => ["incoming ip saddr", "outgoing ip daddr"]
+            .map(|direction| format!("{direction} {} meta length > {bytes} drop", set(peers)))
+            .to_vec(),
         Cut::From(peers) => vec![format!("incoming ip saddr {} drop", set(peers))],
         Cut::To(peers) => vec![format!("outgoing ip daddr {} drop", set(peers))],
         Cut::Port(port) => ["incoming", "outgoing"]
