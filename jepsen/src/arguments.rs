@@ -11,8 +11,8 @@ use crate::archive::Archiver;
 use crate::checker::Mode;
 use crate::coverage::{Minimums, Requested};
 use crate::nemesis::{Class, Fault, Menu};
-use crate::sites;
 use crate::workload::{WorkloadKind, WorkloadOptions};
+use crate::{hosts, sites};
 
 /// Size of each host's disk, in megabytes.
 const DISK_SIZE_MB: u32 = 1500;
@@ -118,6 +118,8 @@ pub struct Arguments {
 pub enum Campaign {
     /// Run rounds of site switchovers, disasters or quorum recoveries.
     Sites(sites::Options),
+    /// Inject host faults, and compare `status` and the health checks with what clients get.
+    Hosts(hosts::Options),
 }
 
 impl Arguments {

@@ -12,6 +12,7 @@ mod checker;
 mod client;
 mod coverage;
 mod history;
+mod hosts;
 mod nemesis;
 mod observer;
 mod page;
@@ -40,8 +41,10 @@ use crate::workload::Workloads;
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    if let Some(Campaign::Sites(options)) = &arguments.campaign {
-        return sites::main(options);
+    match &arguments.campaign {
+        Some(Campaign::Sites(options)) => return sites::main(options),
+        Some(Campaign::Hosts(options)) => return hosts::main(options),
+        None => {}
     }
     if let Some(folder) = &arguments.check {
         return results::recheck(folder, arguments.stale_bound());

@@ -1,5 +1,6 @@
-//! Chaos runs and site campaigns.
+//! Chaos runs, and host and site campaigns.
 
 mod backlog_campaign;
+mod host_campaign;
 mod short_campaign;
 mod site_campaign;

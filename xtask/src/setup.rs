@@ -18,6 +18,8 @@ pub enum Need {
     Major(u32),
     /// Tools that give test hosts their own network, disks, clocks and certificates, and read their output.
     Hosts,
+    /// libfaketime.
+    Faketime,
     /// HAProxy.
     Haproxy,
     /// The files for compiling a libpq client.
@@ -94,6 +96,7 @@ impl Need {
                 ("ps", "procps"),
                 ("zstd", "zstd"),
             ],
+            Need::Faketime => &[("faketime", "faketime")],
             Need::Haproxy => &[("haproxy", "haproxy")],
             Need::Jdbc => &[("javac", "default-jdk-headless")],
             Need::ApplicationLinters => &[

@@ -137,6 +137,7 @@ fn needs(tool: &str, arguments: &[impl AsRef<str>]) -> Vec<Need> {
         needs.extend(match (flag, words.peek().copied()) {
             ("--interrupt", _) => Some(Need::ObjectStore),
             ("--archiver", Some("pgbackrest")) => Some(Need::Pgbackrest),
+            ("hosts", _) => Some(Need::Faketime),
             ("--router", _) => Some(Need::Haproxy),
             ("--control", Some("patroni")) => Some(Need::RecentPatroni),
             ("--major", Some(major)) => major.parse().ok().map(Need::Major),
@@ -282,6 +283,7 @@ mod tests {
     fn chaos_installs_only_what_its_arguments_need() {
         let extra = |arguments: &[&str]| needs("cluster-jepsen", arguments).split_off(2);
         assert_eq!(extra(&["--folder", "store", "--control", "plain"]), []);
+        assert_eq!(extra(&["hosts"]), [Need::Faketime]);
         assert_eq!(extra(&["--control=patroni"]), [Need::RecentPatroni]);
         assert_eq!(
             extra(&["--major", "18", "--fault=lying-store", "--router"]),

@@ -1,6 +1,7 @@
 //! History checkers, one property per file. Except for the comparison of members, each is a pure
 //! function from operations to a [`Verdict`].
 
+pub mod agreement;
 mod append;
 pub mod availability;
 mod bank;

@@ -128,12 +128,14 @@ fn run_one(options: &Options, build: &Build, profile: &Profile, seed: u64) -> Re
     root::use_memory(&mut command);
     command.env_remove(dist::PROGRAMS_VARIABLE);
     command
+        .args(profile.arguments())
         .args(["--seed", &seed.to_string()])
         .args(["--seconds", &seconds.to_string()])
-        .args(["--pause-ms", PAUSE_MS])
-        .args(profile.arguments())
         .arg("--folder")
         .arg(&folder);
+    if profile.has_writers() {
+        command.args(["--pause-ms", PAUSE_MS]);
+    }
     let log = std::fs::File::create(folder.join("output.log"))
         .context("could not create the run's log file")?;
     command

@@ -14,6 +14,11 @@ impl Profile {
     pub fn arguments(&self) -> impl Iterator<Item = &'static str> + use<> {
         self.arguments.split(' ')
     }
+
+    /// Whether it runs the usual writers. A subcommand has its own clients.
+    pub fn has_writers(&self) -> bool {
+        self.arguments.starts_with("--")
+    }
 }
 
 const fn profile(name: &'static str, arguments: &'static str) -> Profile {
@@ -41,6 +46,7 @@ pub const PROFILES: &[Profile] = &[
     profile("extended", "--menu extended"),
     profile("sequences", "--mode strict --menu sequences --major 18"),
     profile("disturbances", "--menu disturbances"),
+    profile("hosts", "hosts"),
     profile("five", "--members 5"),
     profile("five-zones", "--members 5 --zones 3"),
     profile(

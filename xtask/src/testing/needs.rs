@@ -32,6 +32,7 @@ const TABLE: &[(&str, &[Need])] = &[
         "scenarios::restore::differential::",
         &[Major(16), Major(17), Major(18)],
     ),
+    ("host_campaign::", &[Faketime]),
     ("hosts::links::in_place", &[Major(17)]),
     (
         "backups::incremental::backup_chain",
