@@ -34,6 +34,7 @@ struct Figures {
     seconds: u64,
     faults: usize,
     failed_rounds: usize,
+    harness_failures: usize,
     kinds: BTreeSet<String>,
     changes_of_primary: usize,
     rows: usize,
@@ -42,6 +43,13 @@ struct Figures {
 }
 
 impl Figures {
+    fn exit_code(&self) -> u8 {
+        match self.harness_failures {
+            0 => u8::from(self.failed_rounds > 0),
+            _ => 2,
+        }
+    }
+
     fn add(&mut self, kind: String, round: &Round) {
         self.seconds = clock().as_secs();
         self.faults += 1;
@@ -60,8 +68,9 @@ pub fn main(options: &Options) -> ExitCode {
     let code = match run(options) {
         Ok(figures) => {
             let (failed, rounds) = (figures.failed_rounds, figures.faults);
-            println!("{failed} of {rounds} rounds failed");
-            ExitCode::from(u8::from(failed > 0))
+            let skipped = figures.harness_failures;
+            println!("{failed} of {rounds} rounds failed, and {skipped} more could not be run");
+            ExitCode::from(figures.exit_code())
         }
         Err(error) => {
             eprintln!("harness failure: {error:#}");
@@ -86,13 +95,21 @@ fn run(options: &Options) -> Result<Figures> {
             break;
         }
         let name = format!("{}-{}-{}", index + 1, cli_name(&fault), cli_name(&target));
-        let round = round::run(&mut cluster, (fault, target), &mut rng, &mut incidents)
-            .with_context(|| format!("round {name}"))?;
-        print(&name, &round);
-        let history = serde_json::to_string(&round.history)?;
-        folder.write(&format!("round-{name}.json"), &history)?;
-        figures.add(format!("{fault:?}"), &round);
-        if !round.has_recovered {
+        let is_usable = match round::run(&mut cluster, (fault, target), &mut rng, &mut incidents) {
+            Ok(round) => {
+                print(&name, &round);
+                let history = serde_json::to_string(&round.history)?;
+                folder.write(&format!("round-{name}.json"), &history)?;
+                figures.add(format!("{fault:?}"), &round);
+                round.has_recovered
+            }
+            Err(error) => {
+                println!("{name}: harness failure: {error:#}");
+                figures.harness_failures += 1;
+                false
+            }
+        };
+        if !is_usable {
             drop(cluster);
             cluster = start(options)?;
         }
@@ -101,11 +118,11 @@ fn run(options: &Options) -> Result<Figures> {
         "seed": options.seed,
         "repeat": options.repeat_command(),
         "versions": versions,
-        "is_good": figures.failed_rounds == 0,
+        "is_good": figures.exit_code() == 0,
         "figures": figures,
     });
     folder.write("run.json", &format!("{run:#}\n"))?;
-    if figures.failed_rounds == 0 {
+    if figures.exit_code() == 0 {
         // A member with such a fault is expected to log errors.
         cluster.expect_error("");
         cluster.remove()?;

@@ -116,7 +116,7 @@ impl Recorder {
         loop {
             let (member, began) = (self.member, clock());
             let service = Box::pin(attempt(&config)).await;
-            let service = service.unwrap_or_else(|error| Service::Refused(format!("{error:#}")));
+            let service = service.unwrap_or_else(|error| Service::Refused(first_line(&error)));
             let add = |history: &mut History, ended| {
                 history.attempts.push(Attempt {
                     member,
@@ -201,8 +201,13 @@ async fn attempt(config: &Config) -> Result<Service> {
     let row = u64::try_from(clock().as_micros())?;
     let insert = format!("INSERT INTO probes VALUES ({row}, repeat('x', {ROW_SIZE}))");
     let commit = sql::column(&client, &insert, TIMEOUT).await;
-    let commit = commit.map(|_| row).map_err(|error| format!("{error:#}"));
+    let commit = commit.map(|_| row).map_err(|error| first_line(&error));
     Ok(Service::Primary { newest, commit })
+}
+
+/// An error without PostgreSQL's detail and hint.
+fn first_line(error: &anyhow::Error) -> String {
+    format!("{error:#}").lines().take(1).collect()
 }
 
 /// Runs `clusterctl status`, whatever its exit code.

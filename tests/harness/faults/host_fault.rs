@@ -44,8 +44,10 @@ pub enum HostFault {
     Processes,
     /// Leave the data volume no inode.
     Inodes,
-    /// Step the wall clocks of the daemon and PostgreSQL an hour ahead, and later back.
-    Clock,
+    /// Step the wall clocks of the daemon and PostgreSQL an hour ahead.
+    ClockAhead,
+    /// Step them an hour back.
+    ClockBack,
     /// Drop large packets between the member and the others.
     Mtu,
     /// Delete the locale of the application's database, as regenerating the locales can.
@@ -111,7 +113,8 @@ impl ActiveFault {
             HostFault::Descriptors => limit(member, member.postmaster_pid()?, "nofile", "3"),
             HostFault::Processes => limit(member, member.postmaster_pid()?, "nproc", "1"),
             HostFault::Inodes => exhaust_inodes(member),
-            HostFault::Clock => step_clocks(member, STEP),
+            HostFault::ClockAhead => step_clocks(member, STEP),
+            HostFault::ClockBack => step_clocks(member, -STEP),
             HostFault::Mtu => member.cut(&Cut::Larger(cluster.peers_of(index), PATH_MTU)),
             HostFault::Isolation => cluster.isolate(index),
         }
@@ -151,9 +154,12 @@ impl ActiveFault {
                 );
                 Ok(())
             }
-            HostFault::Clock => require_stepped_clocks(cluster, self.member),
+            HostFault::ClockAhead => require_stepped_clocks(cluster, self.member, STEP),
+            HostFault::ClockBack => require_stepped_clocks(cluster, self.member, -STEP),
             HostFault::Mtu | HostFault::Isolation => {
-                ensure!(member.dropped()? > 0, "no packet was dropped");
+                // If both ends have the fault, only the sender counts the packet.
+                let dropped: Result<u64> = cluster.members.iter().map(Member::dropped).sum();
+                ensure!(dropped? > 0, "no packet was dropped");
                 Ok(())
             }
         }
@@ -171,7 +177,7 @@ impl ActiveFault {
             HostFault::Descriptors => reset_limits(member, "nofile", getrlimit(Resource::Nofile)),
             HostFault::Processes => reset_limits(member, "nproc", getrlimit(Resource::Nproc)),
             HostFault::Inodes => set_inodes(member, ENOUGH_INODES),
-            HostFault::Clock => step_clocks(member, 0),
+            HostFault::ClockAhead | HostFault::ClockBack => step_clocks(member, 0),
             HostFault::Mtu | HostFault::Isolation => member.heal(),
         }
         .with_context(|| format!("repair {:?} on {}", self.fault, member.name))
@@ -282,7 +288,7 @@ fn step_clocks(member: &Member, wall: i64) -> Result<()> {
     })
 }
 
-fn require_stepped_clocks(cluster: &Cluster, member: usize) -> Result<()> {
+fn require_stepped_clocks(cluster: &Cluster, member: usize, step: i64) -> Result<()> {
     let server = cluster.sql(member, "SELECT extract(epoch FROM now())::bigint")?;
     let daemon = cluster.read(member, "/ui/state")?.json()["at_unix_ms"].as_i64();
     let real = i64::try_from(SystemTime::UNIX_EPOCH.elapsed()?.as_secs())?;
@@ -292,7 +298,7 @@ fn require_stepped_clocks(cluster: &Cluster, member: usize) -> Result<()> {
     ];
     let offsets = times.map(|time: i64| time - real);
     ensure!(
-        offsets.iter().all(|offset| *offset > STEP / 2),
+        offsets.iter().all(|offset| offset.abs_diff(step) < 60),
         "PostgreSQL and the daemon are ahead by {offsets:?} s"
     );
     Ok(())

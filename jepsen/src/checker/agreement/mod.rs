@@ -136,14 +136,15 @@ fn finding(history: &History, attempts: &[Vec<Judged>], streaks: &[&Streak]) -> 
         let (from, length, text) = (streak.first.at, streak.length(), &streak.last.text);
         format!("{question}: from {from:.1?} for {length:.1?}: {text}")
     });
-    let clients = latest(attempts, last.at).into_iter().flatten();
+    let middle = first.at + (last.at - first.at) / 2;
+    let clients = latest(attempts, middle).into_iter().flatten();
     let clients = clients.map(|(attempt, got)| {
         let (name, service) = (&history.members[attempt.member], &attempt.service);
         let stale = match got {
             Got::StaleRead => ", without acknowledged rows",
             _ => "",
         };
-        format!("at {:.1?}, clients of {name} {service}{stale}", last.at)
+        format!("at {middle:.1?}, clients of {name} {service}{stale}")
     });
     Finding::new(&anomaly, answers.chain(clients))
 }
