@@ -18,7 +18,7 @@ use crate::sys::secret::ClusterSecret;
 use crate::sys::tls::Tls;
 
 /// State shared by the handlers. The server's `Dependencies` and `Options` describe the fields.
-pub(crate) struct GrpcState {
+pub(crate) struct ApiState {
     pub cluster: ClusterHandle,
     pub lease: Arc<dyn LeaseView>,
     pub local: Arc<dyn LocalControl>,

@@ -12,7 +12,7 @@ use axum::http::{HeaderValue, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse as _, Response};
 use cluster_host::clock::wall_clock;
 
-use super::grpc::GrpcState;
+use super::grpc::ApiState;
 use super::reply::HttpReply;
 use crate::api::access::attribute;
 use crate::api::headers::common_headers;
@@ -37,7 +37,7 @@ pub(super) fn query_of(uri: &Uri) -> Query {
         .unwrap_or_default()
 }
 
-impl GrpcState {
+impl ApiState {
     /// Handles `/events`. Starts after the `Last-Event-ID` header or the `after` parameter if
     /// given, otherwise with the last `limit` events.
     pub(super) fn events(&self, request: &Request, epoch: u64) -> Response {

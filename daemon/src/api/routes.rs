@@ -12,7 +12,7 @@ use axum::routing::{MethodRouter, any};
 use cluster_core::features::planned_work::state::schedule::ScheduleSlot;
 use cluster_host::clock::wall_clock;
 
-use super::grpc::GrpcState;
+use super::grpc::ApiState;
 use super::http::{actor, dsn, is_https, query_of, read_body};
 use super::reply::{HttpReply, unsupported};
 use crate::api::metrics;
@@ -23,7 +23,7 @@ use crate::features::status;
 use crate::features::status::health::{Health, is_alive};
 use crate::reconcile::local_status::LocalStatus;
 
-type Methods = MethodRouter<Arc<GrpcState>>;
+type Methods = MethodRouter<Arc<ApiState>>;
 
 /// Returns the handlers of each first path segment. As in Patroni, a method without a handler is
 /// treated like an unknown path, so there is no 405 response.
@@ -56,8 +56,8 @@ fn routes() -> Vec<(&'static str, Methods)> {
 }
 
 /// Builds the router for the HTTP API.
-pub(crate) fn router(http: Arc<GrpcState>) -> Router {
-    let mut router: Router<Arc<GrpcState>> = Router::new();
+pub(crate) fn router(http: Arc<ApiState>) -> Router {
+    let mut router: Router<Arc<ApiState>> = Router::new();
     for (path, methods) in routes() {
         router = router
             .route(path, methods.clone())
@@ -89,7 +89,7 @@ fn with_one_leading_slash(uri: &Uri) -> Option<Uri> {
 }
 
 async fn add_configured_headers(
-    State(http): State<Arc<GrpcState>>,
+    State(http): State<Arc<ApiState>>,
     mut response: Response,
 ) -> Response {
     for (name, value) in &http.headers {
@@ -100,15 +100,15 @@ async fn add_configured_headers(
 
 /// A request, with the local status at the time of its arrival.
 struct Call {
-    http: Arc<GrpcState>,
+    http: Arc<ApiState>,
     status: Arc<LocalStatus>,
     request: Request,
 }
 
-impl FromRequest<Arc<GrpcState>> for Call {
+impl FromRequest<Arc<ApiState>> for Call {
     type Rejection = Infallible;
 
-    async fn from_request(request: Request, http: &Arc<GrpcState>) -> Result<Call, Infallible> {
+    async fn from_request(request: Request, http: &Arc<ApiState>) -> Result<Call, Infallible> {
         Ok(Call {
             http: Arc::clone(http),
             status: http.cluster.local_status(),

@@ -13,7 +13,7 @@ use tonic::service::RoutesBuilder;
 
 use super::access::Protocol;
 use super::gate::{self, Gate};
-use super::grpc::GrpcState;
+use super::grpc::ApiState;
 use super::handle::ClusterHandle;
 use super::listener::{self, Listener, Routes};
 use super::options::Options;
@@ -74,7 +74,7 @@ pub struct Dependencies {
 }
 
 impl Dependencies {
-    fn state(&self, options: &Options) -> GrpcState {
+    fn state(&self, options: &Options) -> ApiState {
         let cluster = ClusterHandle::new(self.local_status.clone(), Arc::clone(&self.propose));
         let handoffs = HandoffContext {
             cluster: cluster.clone(),
@@ -82,7 +82,7 @@ impl Dependencies {
             upstream: self.upstream.clone(),
             upstream_archive: self.upstream_archive.clone(),
         };
-        GrpcState {
+        ApiState {
             surveyor: Surveyor {
                 context: handoffs.clone(),
                 recoverer: self.recoverer.clone(),
@@ -239,7 +239,7 @@ fn with_middleware(router: Router, gate: Gate, log: AuditLog, protocol: Protocol
 async fn grpc_routers(
     options: &Options,
     deps: Dependencies,
-    state: &Arc<GrpcState>,
+    state: &Arc<ApiState>,
 ) -> Result<(Router, Router), Error> {
     let cluster = state.cluster.clone();
     let (reporter, health) = tonic_health::server::health_reporter();
@@ -247,16 +247,16 @@ async fn grpc_routers(
         .set_serving::<v1::peer_server::PeerServer<peer::PeerService>>()
         .await;
     reporter
-        .set_serving::<v1::admin_server::AdminServer<GrpcState>>()
+        .set_serving::<v1::admin_server::AdminServer<ApiState>>()
         .await;
     reporter
-        .set_serving::<v1::planned_server::PlannedServer<GrpcState>>()
+        .set_serving::<v1::planned_server::PlannedServer<ApiState>>()
         .await;
     reporter
-        .set_serving::<v1::discovery_server::DiscoveryServer<GrpcState>>()
+        .set_serving::<v1::discovery_server::DiscoveryServer<ApiState>>()
         .await;
     reporter
-        .set_serving::<v1::events_server::EventsServer<GrpcState>>()
+        .set_serving::<v1::events_server::EventsServer<ApiState>>()
         .await;
     let reflection = tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(cluster_proto::FILE_DESCRIPTOR_SET)

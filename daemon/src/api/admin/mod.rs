@@ -17,7 +17,7 @@ use tonic::{Request, Response, Status};
 use super::grpc_errors::{NO_REPOSITORY, invalid};
 use super::options::VERSION;
 use crate::api::access::attributed;
-use crate::api::grpc::GrpcState;
+use crate::api::grpc::ApiState;
 use crate::features::backups::grpc::create;
 use crate::features::membership::local_control::Diagnostics;
 use crate::features::membership::ops::members;
@@ -36,7 +36,7 @@ type BackupStream = Pin<Box<dyn Stream<Item = Result<v1::Backup, Status>> + Send
 type ProgressStream = Pin<Box<dyn Stream<Item = Result<v1::AskProgress, Status>> + Send>>;
 
 #[tonic::async_trait]
-impl v1::admin_server::Admin for GrpcState {
+impl v1::admin_server::Admin for ApiState {
     async fn get_status(
         &self,
         request: Request<v1::GetStatusRequest>,

@@ -6,12 +6,12 @@ use cluster_core::features::settings::origin::{Origin, origins};
 use cluster_core::features::settings::secrets::MASK;
 use cluster_proto::v1;
 
-use crate::api::grpc::GrpcState;
+use crate::api::grpc::ApiState;
 use crate::features::settings;
 use crate::features::status::topology;
 use crate::peer::wire;
 
-impl GrpcState {
+impl ApiState {
     /// Only an admin sees possible secrets, the values in config files and the rules of this host.
     pub(super) async fn settings_reply(&self, is_admin: bool) -> v1::SettingsReply {
         let host_rules = if is_admin {

@@ -5,10 +5,10 @@ use tonic::{Request, Response, Status};
 
 use super::ops;
 use crate::api::access::attributed;
-use crate::api::grpc::GrpcState;
+use crate::api::grpc::ApiState;
 
 #[tonic::async_trait]
-impl v1::drills_server::Drills for GrpcState {
+impl v1::drills_server::Drills for ApiState {
     async fn start_drill(
         &self,
         request: Request<v1::StartDrillRequest>,

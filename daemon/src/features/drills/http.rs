@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::ops;
 use crate::api::error::OpError;
-use crate::api::grpc::GrpcState;
+use crate::api::grpc::ApiState;
 use crate::api::http::{actor, read_body};
 use crate::api::reply::{HttpReply, status_code, unsupported};
 
@@ -27,7 +27,7 @@ struct Params {
     dry_run: bool,
 }
 
-impl GrpcState {
+impl ApiState {
     /// Handles every method on `/drills`. The permission table answers paths below it.
     pub(crate) async fn drills(&self, request: Request) -> HttpReply {
         let is_cancel = match *request.method() {

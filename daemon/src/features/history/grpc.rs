@@ -7,10 +7,10 @@ use futures_util::{Stream, StreamExt as _};
 use tonic::{Request, Response, Status};
 
 use super::events::{Start, SubscriptionError};
-use crate::api::grpc::GrpcState;
+use crate::api::grpc::ApiState;
 
 #[tonic::async_trait]
-impl v1::events_server::Events for GrpcState {
+impl v1::events_server::Events for ApiState {
     type FollowStream = Pin<Box<dyn Stream<Item = Result<v1::FollowEventsReply, Status>> + Send>>;
 
     async fn follow(

@@ -5,11 +5,11 @@ use cluster_proto::v1::enrollment_server::Enrollment;
 use tonic::{Request, Response, Status};
 
 use super::ops::enrollment;
-use crate::api::grpc::GrpcState;
+use crate::api::grpc::ApiState;
 use crate::api::listener::Connection;
 
 #[tonic::async_trait]
-impl Enrollment for GrpcState {
+impl Enrollment for ApiState {
     async fn enroll(
         &self,
         request: Request<v1::EnrollRequest>,

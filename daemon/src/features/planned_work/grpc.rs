@@ -12,7 +12,7 @@ use tonic::{Request, Response, Status};
 use super::ops::maintenance;
 use super::ops::schedule::{self, latest_report, parse_due};
 use crate::api::access::attributed;
-use crate::api::grpc::GrpcState;
+use crate::api::grpc::ApiState;
 use crate::api::grpc_errors::invalid;
 use crate::api::handle::request_id;
 use crate::features::status::cluster;
@@ -82,7 +82,7 @@ fn check_members_exist(
     }
 }
 
-impl GrpcState {
+impl ApiState {
     /// Lists what would prevent `work` if it were due now.
     fn notes(&self, local_status: &LocalStatus, work: &ScheduledAction) -> Vec<String> {
         match work {
@@ -121,7 +121,7 @@ impl GrpcState {
 }
 
 #[tonic::async_trait]
-impl v1::planned_server::Planned for GrpcState {
+impl v1::planned_server::Planned for ApiState {
     async fn schedule(
         &self,
         request: Request<v1::ScheduleRequest>,

@@ -16,7 +16,7 @@ use super::ops;
 use super::sandboxes::Sandbox;
 use crate::api::access::attributed;
 use crate::api::error::OpError;
-use crate::api::grpc::GrpcState;
+use crate::api::grpc::ApiState;
 use crate::features::backups::error::RestoreError;
 use crate::reconcile::local_status::LocalStatus;
 
@@ -135,7 +135,7 @@ fn tables_reply(restored: RestoredTables) -> v1::RestoreTablesReply {
     }
 }
 
-impl GrpcState {
+impl ApiState {
     fn sandbox(&self, Sandbox { id, copy, until }: Sandbox) -> v1::Sandbox {
         v1::Sandbox {
             id,
@@ -154,7 +154,7 @@ impl GrpcState {
 }
 
 #[tonic::async_trait]
-impl v1::restores_server::Restores for GrpcState {
+impl v1::restores_server::Restores for ApiState {
     async fn plan(
         &self,
         request: Request<v1::PlanRestoreRequest>,

@@ -7,10 +7,10 @@ use tonic::{Request, Response, Status};
 
 use super::ops;
 use crate::api::access::attributed;
-use crate::api::grpc::GrpcState;
+use crate::api::grpc::ApiState;
 
 #[tonic::async_trait]
-impl v1::scrubs_server::Scrubs for GrpcState {
+impl v1::scrubs_server::Scrubs for ApiState {
     async fn start_scrub(
         &self,
         request: Request<v1::StartScrubRequest>,

@@ -10,7 +10,7 @@ use serde_json::{Map, Value, json};
 use super::document;
 use super::ops::{self, ApplyError, SettingsPlan, SettingsUpdate};
 use crate::api::error::OpError;
-use crate::api::grpc::GrpcState;
+use crate::api::grpc::ApiState;
 use crate::api::handle::ClusterHandle;
 use crate::api::http::{actor, read_body};
 use crate::api::reply::HttpReply;
@@ -27,7 +27,7 @@ struct ConfigPlan {
     actor: String,
 }
 
-impl GrpcState {
+impl ApiState {
     /// Handles `PATCH /config` (partial document) and `PUT /config` (full document), and returns
     /// the full document. With `If-Match`, the change is rejected if the revision has changed since
     /// it was read.

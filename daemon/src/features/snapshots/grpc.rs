@@ -9,7 +9,7 @@ use tonic::{Request, Response, Status};
 
 use super::ops::{CreateSnapshot, FileUnavailable, begin, cancel, local_file_size, read};
 use crate::api::access::attributed;
-use crate::api::grpc::GrpcState;
+use crate::api::grpc::ApiState;
 use crate::reconcile::local_status::LocalStatus;
 
 type Chunks = Pin<Box<dyn Stream<Item = Result<v1::SnapshotChunk, Status>> + Send>>;
@@ -60,7 +60,7 @@ fn message(local_status: &LocalStatus, id: &SnapshotId, snapshot: &Snapshot) -> 
 }
 
 #[tonic::async_trait]
-impl v1::snapshots_server::Snapshots for GrpcState {
+impl v1::snapshots_server::Snapshots for ApiState {
     async fn create(
         &self,
         request: Request<v1::CreateSnapshotRequest>,

@@ -14,7 +14,7 @@ use serde_json::{Map, Value, json};
 
 use super::ops::{CreateSnapshot, FileUnavailable, begin, local_file_size, read};
 use crate::api::error::OpError;
-use crate::api::grpc::GrpcState;
+use crate::api::grpc::ApiState;
 use crate::api::headers::EPOCH_HEADER;
 use crate::api::http::{actor, is_https, read_body};
 use crate::api::reply::{HttpReply, status_code, unsupported};
@@ -52,7 +52,7 @@ fn document(id: &SnapshotId, snapshot: &Snapshot) -> Value {
     document
 }
 
-impl GrpcState {
+impl ApiState {
     /// Handles all paths under `/snapshot`.
     pub(crate) async fn snapshot(&self, local_status: &LocalStatus, request: Request) -> Response {
         let epoch = local_status.state.epoch().0;

@@ -11,7 +11,7 @@ use tonic::{Request, Response, Status};
 
 use super::ops;
 use crate::api::access::attributed;
-use crate::api::grpc::GrpcState;
+use crate::api::grpc::ApiState;
 use crate::reconcile::local_status::LocalStatus;
 
 fn member_status(status: &LocalStatus, upgrade: &Upgrade, name: &MemberName) -> v1::UpgradeMember {
@@ -89,7 +89,7 @@ fn describe(status: &LocalStatus, upgrade: &Upgrade, now: BootTime) -> v1::Upgra
     }
 }
 
-impl GrpcState {
+impl ApiState {
     fn latest_upgrade(&self) -> Response<v1::UpgradeReply> {
         let status = self.cluster.local_status();
         let upgrade = status.state.upgrades.latest.as_ref();
@@ -107,7 +107,7 @@ impl GrpcState {
 }
 
 #[tonic::async_trait]
-impl v1::upgrades_server::Upgrades for GrpcState {
+impl v1::upgrades_server::Upgrades for ApiState {
     async fn check_upgrade(
         &self,
         request: Request<v1::CheckUpgradeRequest>,

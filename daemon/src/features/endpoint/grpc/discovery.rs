@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use crate::api::grpc::GrpcState;
+use crate::api::grpc::ApiState;
 use crate::features::endpoint::dsn::DsnRole;
 use crate::features::status::cluster::wire_role;
 use crate::features::status::topology::{self, MemberFacts, Role};
@@ -81,7 +81,7 @@ fn without_lag(mut topology: v1::Topology) -> v1::Topology {
 }
 
 #[tonic::async_trait]
-impl v1::discovery_server::Discovery for GrpcState {
+impl v1::discovery_server::Discovery for ApiState {
     async fn get(
         &self,
         _request: Request<v1::GetTopologyRequest>,

@@ -5,11 +5,11 @@ use cluster_proto::v1::access_server::Access;
 use tonic::{Request, Response, Status};
 
 use crate::api::access::{Caller, attributed};
-use crate::api::grpc::GrpcState;
+use crate::api::grpc::ApiState;
 use crate::features::security::ops::access;
 
 #[tonic::async_trait]
-impl Access for GrpcState {
+impl Access for ApiState {
     async fn create_token(
         &self,
         request: Request<v1::CreateTokenRequest>,

@@ -10,7 +10,7 @@ use cluster_proto::v1::audit_server::Audit;
 use futures_util::{Stream, StreamExt as _, stream};
 use tonic::{Request, Response, Status};
 
-use crate::api::grpc::GrpcState;
+use crate::api::grpc::ApiState;
 use crate::features::security::audit::{Filter, retained, segments};
 
 /// An encoded entry has at most 4.5 kB, so a message stays below 1 MB.
@@ -41,7 +41,7 @@ fn export_replies(entries: Result<Vec<AuditEntry>, Status>) -> Vec<ExportReply> 
 }
 
 #[tonic::async_trait]
-impl Audit for GrpcState {
+impl Audit for ApiState {
     async fn list_audit(
         &self,
         request: Request<v1::ListAuditRequest>,

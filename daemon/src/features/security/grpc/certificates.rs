@@ -12,13 +12,13 @@ use cluster_proto::v1::certificates_server::Certificates;
 use tonic::{Request, Response, Status};
 
 use crate::api::access::attribute;
-use crate::api::grpc::GrpcState;
+use crate::api::grpc::ApiState;
 use crate::features::security::certificates::Error;
 use crate::features::security::ops::certificates::{
     CertificateRequest, RotationStage, TlsOperation,
 };
 
-impl GrpcState {
+impl ApiState {
     fn tls_operation(&self, by: String, dry_run: bool) -> TlsOperation<'_> {
         TlsOperation {
             cluster: &self.cluster,
@@ -37,7 +37,7 @@ impl GrpcState {
 }
 
 #[tonic::async_trait]
-impl Certificates for GrpcState {
+impl Certificates for ApiState {
     async fn get_tls_status(
         &self,
         _request: Request<v1::GetTlsStatusRequest>,

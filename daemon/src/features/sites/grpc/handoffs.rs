@@ -8,7 +8,7 @@ use tonic::{Request, Response, Status};
 
 use crate::api::access::attributed;
 use crate::api::error::OpError;
-use crate::api::grpc::GrpcState;
+use crate::api::grpc::ApiState;
 use crate::features::sites::handoff::report::{HandoffReport, ReportRequest};
 use crate::features::sites::handoff::steps::Change;
 
@@ -33,7 +33,7 @@ fn read_report_request(request: v1::HandoffReportRequest) -> ReportRequest {
 }
 
 #[tonic::async_trait]
-impl v1::handoffs_server::Handoffs for GrpcState {
+impl v1::handoffs_server::Handoffs for ApiState {
     async fn get_handoff(
         &self,
         _request: Request<v1::GetHandoffRequest>,

@@ -8,11 +8,11 @@ use tonic::{Request, Response, Status};
 
 use crate::api::access::attributed;
 use crate::api::error::OpError;
-use crate::api::grpc::GrpcState;
+use crate::api::grpc::ApiState;
 use crate::api::handle::request_id;
 use crate::features::sites::roles::{self, RolePlan};
 
-impl GrpcState {
+impl ApiState {
     fn with_view<T>(&self, query: impl FnOnce(&ClusterView) -> T) -> T {
         let local_status = self.cluster.local_status();
         local_status.with_view(self.lease.now(), query)
@@ -39,7 +39,7 @@ impl GrpcState {
 }
 
 #[tonic::async_trait]
-impl v1::site_roles_server::SiteRoles for GrpcState {
+impl v1::site_roles_server::SiteRoles for ApiState {
     async fn switch_site(
         &self,
         request: Request<v1::SiteRoleRequest>,

@@ -10,7 +10,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::api::error::OpError;
-use crate::api::grpc::GrpcState;
+use crate::api::grpc::ApiState;
 use crate::api::http::{actor, read_body};
 use crate::api::reply::{HttpReply, status_code, unsupported};
 use crate::features::sites::handoff::report::{HandoffContext, ReportRequest};
@@ -28,7 +28,7 @@ struct Body {
     dry_run: bool,
 }
 
-impl GrpcState {
+impl ApiState {
     /// Handles all paths under `/handoff`.
     pub(crate) async fn handoff(&self, request: Request) -> HttpReply {
         let path = request.uri().path().trim_matches('/');

@@ -9,7 +9,7 @@ use serde::Deserialize;
 use serde_json::json;
 
 use crate::api::error::OpError;
-use crate::api::grpc::GrpcState;
+use crate::api::grpc::ApiState;
 use crate::api::handle::request_id;
 use crate::api::http::{actor, read_body};
 use crate::api::reply::{HttpReply, status_code};
@@ -27,7 +27,7 @@ struct Params {
     dry_run: bool,
 }
 
-impl GrpcState {
+impl ApiState {
     /// Handles `POST` and `DELETE` on `/site/switchover`. The permission table answers other paths.
     pub(crate) async fn site_switchover(&self, request: Request) -> HttpReply {
         let is_abort = *request.method() == Method::DELETE;
