@@ -147,17 +147,21 @@ fn crashed_primary_hands_over_its_wal_and_rejoins_without_a_rewind() {
 #[test]
 fn primary_that_fails_every_login_gives_way_to_a_member_that_does_not() {
     for_each_seed(3, |world, primary, _| {
-        world.fail_logins(primary, false);
+        world.fail_logins(primary, true);
         world.fails_over_within(3 * lease(), primary);
+        world.nodes[primary].postgres.impairments.logins_fail = None;
         world.must_heal();
     });
 }
 
 #[test]
 fn a_login_fault_of_all_members_is_repaired_by_restarts_if_it_can_be() {
-    for_each_seed(3, |world, primary, _| {
+    for_each_seed(3, |world, _, _| {
         (0..3).for_each(|node| world.fail_logins(node, false));
-        world.fails_over_within(10 * lease(), primary);
+        world.within(10 * lease(), "a primary lets clients in", |world| {
+            let primary = world.open_primary().map(|it| &world.nodes[it].postgres);
+            primary.is_some_and(|it| it.impairments.logins_fail.is_none())
+        });
     });
     for_each_seed(3, |world, primary, standby| {
         let starts = world.nodes[standby].postgres.starts;
