@@ -65,7 +65,11 @@ impl Error {
             source.code(),
             Some(&SqlState::INVALID_PARAMETER_VALUE | &SqlState::FEATURE_NOT_SUPPORTED)
         );
-        lacks_locale || !self.is_refusal() && !is_unreachable
+        // A superuser lacks only the right to a file. A role that is no longer one fails at its options.
+        let is_unreadable = source.as_db_error().is_some_and(|it| {
+            *it.code() == SqlState::INSUFFICIENT_PRIVILEGE && it.file() != Some("guc.c")
+        });
+        lacks_locale || is_unreadable || !self.is_refusal() && !is_unreachable
     }
 
     /// Whether the server gave no answer in time, which says nothing about its state.

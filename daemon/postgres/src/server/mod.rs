@@ -3,6 +3,7 @@
 pub(crate) mod activity;
 pub(crate) mod checkpoints;
 pub(crate) mod lifecycle;
+pub(crate) mod login_probe;
 pub(crate) mod priority;
 pub(crate) mod probe;
 pub(crate) mod processes;

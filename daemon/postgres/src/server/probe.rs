@@ -1,5 +1,5 @@
-//! Health probes: checks that the volumes accept durable writes, and that a login and a commit succeed.
-//! No user data is written.
+//! Health probes: checks that the volumes accept durable writes, and that a commit succeeds. No user
+//! data is written.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
@@ -15,8 +15,7 @@ use cluster_host::installation::VERSION_FILE;
 use tokio::time::{Instant, timeout};
 
 use crate::session::Session;
-use crate::supervisor::ServerProcess;
-use crate::{Error, Postgres, Sessions, Volumes, durable_file, limits, sql};
+use crate::{Error, Sessions, Volumes, durable_file, limits, sql};
 
 /// The volumes that one probe writes to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -128,48 +127,6 @@ impl Volumes {
         file.write_all(&[0_u8; 8192])?;
         file.sync_data()?;
         fs::remove_file(path)
-    }
-}
-
-/// The result of a new login and its first statement. Each text is the server's error.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Login {
-    /// It works.
-    Works,
-    /// It works, but not in this database.
-    AvoidsDatabase(String, String),
-    /// It fails in every database that was tried, and would for a client.
-    Fails(String),
-    /// It is refused for a reason that concerns only the daemon, or would follow the clients to
-    /// another member.
-    Refused(String),
-    /// There is no result yet.
-    Slow,
-}
-
-impl Postgres {
-    /// Opens and closes a session, and finds out whether a broken database works again.
-    pub async fn probe_login(&self) -> Login {
-        let error = match self
-            .sessions()
-            .connect_to_best(limits::STATEMENT, true)
-            .await
-        {
-            Ok(_) => {
-                let broken = self.databases().first_broken();
-                return broken.map_or(Login::Works, |it| Login::AvoidsDatabase(it.0, it.1));
-            }
-            Err(error) => error,
-        };
-        let error = match self.postmaster().process().await {
-            Ok(ServerProcess::Running { pid, .. }) => self.sessions().explain_timeout(pid, error),
-            _ => error,
-        };
-        match error {
-            Error::SqlTimedOut { .. } => Login::Slow,
-            error if error.fails_clients() => Login::Fails(error.server_message()),
-            error => Login::Refused(cluster_host::error_chain(&error)),
-        }
     }
 }
 

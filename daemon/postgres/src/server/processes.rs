@@ -9,7 +9,7 @@ use cluster_core::Lsn;
 use cluster_host::wal::SegmentName;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use procfs::process::{Process, Stat, Status, all_processes};
+use procfs::process::{LimitValue, Process, Stat, Status, all_processes};
 
 /// The ids of all visible processes.
 pub(crate) fn all() -> impl Iterator<Item = i32> {
@@ -123,6 +123,20 @@ pub(crate) fn blocked_at(pid: i32) -> Option<u64> {
         _ => false,
     };
     is_blocked.then(|| sleep_count(pid))?
+}
+
+/// Whether the process has used every descriptor below its limit.
+pub(crate) fn is_out_of_descriptors(pid: i32) -> bool {
+    let is_out = || {
+        let process = Process::new(pid).ok()?;
+        let LimitValue::Value(limit) = process.limits().ok()?.max_open_files.soft_limit else {
+            return None;
+        };
+        let open = process.fd().ok()?.flatten();
+        let below = open.filter(|it| u64::from(it.fd.unsigned_abs()) < limit);
+        Some(below.count() as u64 >= limit)
+    };
+    is_out() == Some(true)
 }
 
 /// Sends a signal. A process that has exited meanwhile needs none.

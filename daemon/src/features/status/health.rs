@@ -210,6 +210,7 @@ impl Health {
             .unwrap_or(i128::from(maximum_lag));
         self.serves_as_primary
             || (self.is_running_replica
+                && matches!(self.read_obstacle, None | Some(Unfit::Excluded))
                 && self.replication_state == Some(ServerState::Streaming)
                 && !self.is_behind(at, Some(lag)))
     }
