@@ -4,10 +4,11 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::RecvTimeoutError;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use cluster_host::block_device::completed_writes;
 use cluster_host::disk_space::FreeSpace;
+use tokio::time::Instant;
 
 use super::open::StoreError;
 use crate::raft::failure::Failure;

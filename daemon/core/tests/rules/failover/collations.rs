@@ -133,7 +133,9 @@ fn the_check_passes_only_once_every_database_is_compared() {
 
 fn with_mismatch_on(members: &[&str]) -> Fixture {
     let mut fixture = Fixture::new();
-    let failed = compared(vec![mismatch("shop")], vec![]).check().unwrap();
+    let failed = compared(vec![mismatch("shop")], vec![])
+        .check()
+        .expect("present");
     for member in members {
         let checks = &mut fixture.report(member).health.status.checks;
         checks.insert("collation-versions".to_owned(), failed.clone());

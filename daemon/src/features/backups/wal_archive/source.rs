@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use cluster_backup::Repository;
@@ -11,6 +11,7 @@ use cluster_backup::format::names::{self, WalName};
 use cluster_backup::wal::{self, partial};
 use cluster_host::shell::quote_for_postgres as quote;
 use tokio::process::Command;
+use tokio::time::Instant;
 
 use super::deadline::Deadline;
 
