@@ -210,7 +210,10 @@ impl Health {
             .unwrap_or(i128::from(maximum_lag));
         self.serves_as_primary
             || (self.is_running_replica
-                && matches!(self.read_obstacle, None | Some(Unfit::Excluded))
+                && matches!(
+                    self.read_obstacle,
+                    None | Some(Unfit::Excluded | Unfit::OutOfDate)
+                )
                 && self.replication_state == Some(ServerState::Streaming)
                 && !self.is_behind(at, Some(lag)))
     }
