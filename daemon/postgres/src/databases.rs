@@ -4,7 +4,7 @@
 //! Other databases are used only temporarily, because a session prevents copying or dropping its
 //! database.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -54,8 +54,8 @@ SELECT CASE WHEN EXISTS (SELECT FROM pg_stat_get_activity(NULL) WHERE state = 'a
 pub(crate) struct Choice {
     /// The latest result of [`USABLE`].
     usable: Vec<String>,
-    /// The databases in which sessions fail while they work in another, each with its error.
-    broken: BTreeMap<String, String>,
+    /// The databases in which sessions fail while they work in another.
+    broken: BTreeSet<String>,
     /// The database that was left for a user's command, and when.
     vacated: Option<(String, Instant)>,
     /// Since when no maintenance database is usable.
@@ -78,7 +78,7 @@ impl Choice {
             }
         }
         names.sort_by_key(|name| {
-            let is_avoided = !retries_broken && self.broken.contains_key(name);
+            let is_avoided = !retries_broken && self.broken.contains(name);
             (is_avoided, self.is_vacated(name))
         });
         names
@@ -86,7 +86,7 @@ impl Choice {
 
     fn working(&self) -> impl Iterator<Item = &String> {
         let usable = self.usable.iter();
-        usable.filter(|name| !self.broken.contains_key(*name))
+        usable.filter(|name| !self.broken.contains(*name))
     }
 
     fn maintenance(&self) -> Option<&'static str> {
@@ -111,7 +111,7 @@ impl Sessions {
         let blocked = self.databases_with_blocked_login();
         candidates.retain(|name| !blocked.contains(name));
         let mut first_error = (!blocked.is_empty()).then_some(Error::LoginBlocked);
-        let mut broken = BTreeMap::new();
+        let mut broken = BTreeSet::new();
         for name in candidates {
             let error = match self.connect_and_test(&name, statement_limit).await {
                 Ok(session) => {
@@ -128,7 +128,7 @@ impl Sessions {
                     &SqlState::INVALID_CATALOG_NAME | &SqlState::OBJECT_NOT_IN_PREREQUISITE_STATE,
                 ) => {}
                 Some(_) if error.fails_clients() => {
-                    broken.insert(name, error.server_message());
+                    broken.insert(name);
                     first_error
                         .take_if(|first| first.sql_state().is_some() && !first.fails_clients());
                 }
@@ -140,7 +140,11 @@ impl Sessions {
     }
 
     /// An extension may load its library only for the first statement.
-    async fn connect_and_test(&self, database: &str, limit: Duration) -> Result<Session, Error> {
+    pub(crate) async fn connect_and_test(
+        &self,
+        database: &str,
+        limit: Duration,
+    ) -> Result<Session, Error> {
         let session = self.connect_to(database, limit).await?;
         session.batch(limits::LOGIN, "SELECT").await?;
         Ok(session)
@@ -197,11 +201,9 @@ impl Databases {
         databases
     }
 
-    /// The broken database that the daemon would prefer to the one it uses, and its error.
-    pub(crate) fn first_broken(&self) -> Option<(String, String)> {
-        let choice = self.choice.lock();
-        let name = choice.usable.first()?;
-        Some((name.clone(), choice.broken.get(name)?.clone()))
+    /// The databases that the daemon avoids, because its sessions failed there.
+    pub(crate) fn broken(&self) -> BTreeSet<String> {
+        self.choice.lock().broken.clone()
     }
 
     /// Whether a long-lived session should reconnect to a better database.
@@ -231,7 +233,7 @@ impl Postgres {
         let is_new = {
             let mut databases = self.databases().choice.lock();
             let is_new = std::mem::replace(&mut databases.usable, usable.clone()) != usable;
-            databases.broken.retain(|name, _| usable.contains(name));
+            databases.broken.retain(|name| usable.contains(name));
             if is_wanted {
                 databases.vacated = Some((session.database().to_owned(), Instant::now()));
             }

@@ -90,6 +90,7 @@ pub use replication::sync_quorum::{CommitOverrides, LoadedSyncQuorum};
 pub use scrub::{OtherMembers, ScrubControl, ScrubError, Scrubber};
 pub use server::activity::Activity;
 pub use server::checkpoints::LatestCheckpoint;
+pub use server::database_probe::DatabaseProbe;
 pub use server::login_probe::Login;
 pub use server::priority::Examined;
 pub use server::probe::Probed;

@@ -115,8 +115,13 @@ impl Recorder {
     async fn run_clients(self, config: Config) {
         loop {
             let (member, began) = (self.member, clock());
-            let service = Box::pin(attempt(&config)).await;
-            let service = service.unwrap_or_else(|error| Service::Refused(first_line(&error)));
+            let service = match Box::pin(attempt(&config)).await {
+                Ok(service) => service,
+                Err(error) if Box::pin(serves_other_database(&config, &error)).await => {
+                    Service::DatabaseRefused(first_line(&error))
+                }
+                Err(error) => Service::Refused(first_line(&error)),
+            };
             let add = |history: &mut History, ended| {
                 history.attempts.push(Attempt {
                     member,
@@ -203,6 +208,18 @@ async fn attempt(config: &Config) -> Result<Service> {
     let commit = sql::column(&client, &insert, TIMEOUT).await;
     let commit = commit.map(|_| row).map_err(|error| first_line(&error));
     Ok(Service::Primary { newest, commit })
+}
+
+/// Whether the server sent `error`, and lets the same role log in to `postgres`.
+async fn serves_other_database(config: &Config, error: &anyhow::Error) -> bool {
+    let is_reply = error
+        .chain()
+        .any(|cause| cause.is::<tokio_postgres::error::DbError>());
+    let mut other = config.clone();
+    is_reply
+        && sql::connect(other.dbname("postgres"), TIMEOUT)
+            .await
+            .is_ok()
 }
 
 /// An error without PostgreSQL's detail and hint.

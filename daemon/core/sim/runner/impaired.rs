@@ -1,6 +1,7 @@
 //! Availability while members are impaired or in the middle of an operation. No fault is repaired.
 
 use cluster_core::RequestKind;
+use cluster_core::features::failover::state::health::DatabaseLogin;
 
 use crate::faults::FaultKind;
 use crate::runner::deadlines::{for_each_seed, lease};
@@ -191,5 +192,20 @@ fn slow_promotion_is_neither_repeated_nor_deprived_of_its_standbys() {
         let state = world.log.newest();
         assert_eq!(state.epoch(), epoch.next());
         assert_eq!(state.activated_quorum().map(|it| it.k), Some(1));
+    });
+}
+
+#[test]
+fn a_broken_database_moves_the_primary_once_a_standby_serves_it() {
+    for_each_seed(3, |world, primary, standby| {
+        for node in &mut world.nodes {
+            node.postgres.impairments.database = Some(DatabaseLogin::Fails { for_ms: 9000 });
+        }
+        world.keeps_primary(primary);
+        world.nodes[standby].postgres.impairments.database = Some(DatabaseLogin::Works);
+        world.within(lease(), "that standby takes over", |world| {
+            world.open_primary() == Some(standby)
+        });
+        world.keeps_primary(standby);
     });
 }

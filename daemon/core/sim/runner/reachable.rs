@@ -247,10 +247,9 @@ pub const UNREACHABLE: &[(Key, &str)] = &[
         ("reason", "awaiting-restart", ""),
         "no simulated member leaves; covered by rule tests and a scenario",
     ),
-    (
-        ("reason", "logins-fail", ""),
-        "logins fail only in the schedules of `impaired.rs`",
-    ),
+    (("reason", "logins-fail", ""), LOGINS_WORK),
+    (("rule", "broken-database", ""), LOGINS_WORK),
+    (("reason", "broken-database", ""), LOGINS_WORK),
     (("reason", "strayed", ""), MANUAL_PROMOTION),
     (("action", "Quarantine", ""), MANUAL_PROMOTION),
     (("reason", "replay-everything", ""), NEVER_HELD),
@@ -340,6 +339,7 @@ const NEVER_WITHDRAWN: &str =
 const MANUAL_PROMOTION: &str = "needs a manual promotion; covered by a recorded case";
 const NEVER_HELD: &str =
     "no simulated standby is paused or delayed; covered by rule tests and scenarios";
+const LOGINS_WORK: &str = "logins fail only in the schedules of `impaired.rs`";
 const NEVER_CORRUPT: &str = "pages are damaged only in the schedules of `corruption.rs`";
 const NO_DRILLS: &str = "drills run only in the schedules of `drills.rs`";
 const NO_UPGRADES: &str = "upgrades run only in the schedules of `upgrades.rs`";

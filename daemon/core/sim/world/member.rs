@@ -191,6 +191,7 @@ impl World {
             || impairments.promotion_takes > 0
             || impairments.logins_fail.is_some()
             || impairments.has_lock_queue.is_some()
+            || impairments.database.is_some()
             || reads_archive
             || pending_restart.is_some()
             || host.missing_volume.is_some())
@@ -208,6 +209,8 @@ impl World {
                 for_ms: age_ms(since),
                 survived_restart: host.postgres.starts > starts,
             });
+            let database = impairments.database.map(|it| ("shop".to_owned(), it));
+            health.failover.suspect_databases.extend(database);
             health.failover.computed_age_ms = impairments.has_lock_queue.map(|_| 500);
             health.failover.commit = impairments.has_lock_queue.map(|since| Probe {
                 last_ok_age_ms: age_ms(since),

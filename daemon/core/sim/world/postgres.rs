@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use cluster_core::base::postgres::{Follows, Primary, Receiver, Restartable, Standby, Stopped};
 use cluster_core::base::remote_primary::RemotePrimary;
+use cluster_core::features::failover::state::health::DatabaseLogin;
 use cluster_core::features::restore::state::RestoredCopy;
 use cluster_core::{Epoch, Lsn, MemberName, PostgresStatus, RequestId, TimelineId, WalEnd};
 
@@ -132,6 +133,8 @@ pub struct Impairments {
     pub logins_fail: Option<(Micros, u32)>,
     /// A restart does not repair the logins.
     pub lacks_library: bool,
+    /// The result of logins in one database.
+    pub database: Option<DatabaseLogin>,
     /// Since when commits wait while the backends compute.
     pub has_lock_queue: Option<Micros>,
 }

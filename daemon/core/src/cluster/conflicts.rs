@@ -29,7 +29,7 @@ pub enum Start {
     RollingRestart,
     Reload,
     Reinit,
-    /// The leader's repair of corruption. To `apply`, it is an ordinary switchover or reinit.
+    /// The leader's own request because of a fault. To `apply`, it is an ordinary switchover or reinit.
     Repair,
     Restore,
     Snapshot,

@@ -144,6 +144,10 @@ pub const RULES: &[DecisionRule] = &[
         evaluate: scrubs::leader::decide,
     },
     DecisionRule {
+        name: "broken-database",
+        evaluate: crate::features::planned_work::leader::broken_database::decide,
+    },
+    DecisionRule {
         name: "scheduled-backups",
         evaluate: backups::leader::scheduled,
     },

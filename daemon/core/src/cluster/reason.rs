@@ -97,8 +97,7 @@ reasons! {
     /// The other site is unreachable and may have taken over, so this site stays passive. Restore
     /// the link, or verify that the other site has no primary and run `clusterctl promote-cluster`.
     SiteOfferInDoubt,
-    /// Recording the cluster's initial timeline, taken from the remote primary or the bootstrap
-    /// data directory.
+    /// Recording the cluster's initial timeline, taken from the remote primary or the bootstrap data directory.
     #[strum(serialize = "begins-on")]
     FirstTimeline(timeline: TimelineId) => format!("timeline {timeline}"),
     /// The snapshot failed because the member taking it has been unreachable for 30 seconds.
@@ -124,6 +123,8 @@ reasons! {
     DataCorrupt(finding: String) => finding,
     /// Rebuilding a corrupt member from a verified primary, after a switchover if necessary.
     RepairCorruption(member: MemberName) => member,
+    /// Switching over, because sessions in a database fail on the primary and work on this standby.
+    BrokenDatabase(member: MemberName) => member,
     /// A member that was corrupt has passed a complete scrub.
     CorruptionCleared(member: MemberName) => member,
     /// This member needs a clone, but the primary is corrupt and no intact standby is available.
@@ -137,8 +138,7 @@ reasons! {
     /// commits; `clusterctl history` shows since when and what is at risk.
     #[strum(serialize = "tells-missing")]
     ReportMissing(members: Vec<MemberName>) => join_names(members),
-    /// Stopping the primary to switch the cluster to the restored data, or back to the pre-restore
-    /// data.
+    /// Stopping the primary to switch the cluster to the restored data, or back to the pre-restore data.
     #[strum(serialize = "restore-turns")]
     RestoreBeginsGeneration(target: String) => target,
     /// Promotion is waiting for members to switch to the restored data directory or, after

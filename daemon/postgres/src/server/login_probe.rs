@@ -16,10 +16,8 @@ const ACCEPT_INTERVAL: Duration = Duration::from_secs(1);
 /// The result of a new login and its first statement. Each text is the server's error.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Login {
-    /// It works.
+    /// It works in at least one database.
     Works,
-    /// It works, but not in this database.
-    AvoidsDatabase(String, String),
     /// It fails in every database that was tried, and would for a client.
     Fails(String),
     /// It is refused for a reason that concerns only the daemon, or would follow the clients to
@@ -45,10 +43,7 @@ impl Postgres {
             }
         };
         match result.map_err(|error| self.sessions().explain_timeout(pid, error)) {
-            Ok(()) => {
-                let broken = self.databases().first_broken();
-                broken.map_or(Login::Works, |it| Login::AvoidsDatabase(it.0, it.1))
-            }
+            Ok(()) => Login::Works,
             Err(error) if error.is_timeout() => Login::Slow,
             Err(error) if error.fails_clients() => Login::Fails(error.server_message()),
             Err(error) => Login::Refused(cluster_host::error_chain(&error)),

@@ -2,6 +2,7 @@
 
 pub(crate) mod activity;
 pub(crate) mod checkpoints;
+pub(crate) mod database_probe;
 pub(crate) mod lifecycle;
 pub(crate) mod login_probe;
 pub(crate) mod priority;

@@ -7,6 +7,8 @@ use super::history::{Check, Question};
 pub enum Got {
     /// No login or no read.
     Nothing,
+    /// The same, but only in its own database.
+    OtherDatabase,
     /// A commit.
     Commit,
     /// A current read from a primary that did not commit.
@@ -29,7 +31,12 @@ pub struct Seen {
 pub fn expected(question: Question, member: usize, all: &[Seen]) -> Option<bool> {
     let own = all[member];
     let has_commits = all.iter().any(|seen| seen.got == Got::Commit);
+    // A fault of one database on every member must not stop the other databases.
+    let is_common = all.iter().all(|seen| seen.got == Got::OtherDatabase);
     match question {
+        Question::Check(Check::ReadOnly) if is_common => Some(true),
+        Question::AcceptsWrites(_) if is_common => None,
+        Question::Check(check) if is_common && check != Check::Health => None,
         Question::Check(check) => of_check(check, own, has_commits),
         Question::HasStandbyRole => of_check(Check::Replica, own, has_commits).filter(|yes| *yes),
         // A cluster that serves every client can still have problems.
@@ -55,6 +62,7 @@ fn of_check(check: Check, Seen { got, is_cut_off }: Seen, has_commits: bool) -> 
     match (got, check) {
         (Got::Nothing, _) | (_, StandbyLeader) => Some(false),
         (_, Health) => Some(true),
+        (Got::OtherDatabase, _) => Some(false),
         (_, Primary | Leader) => Some(got == Got::Commit),
 
         (Got::Commit | Got::PrimaryRead, Replica | Sync | Quorum | Async) => Some(false),

@@ -33,6 +33,8 @@ pub struct Attempt {
 pub enum Service {
     /// The login or the read failed with this error.
     Refused(String),
+    /// Likewise, but another database on that member answers.
+    DatabaseRefused(String),
     /// A standby returned its newest row.
     Standby { newest: u64 },
     /// A primary returned its newest row, and then acknowledged a new one or failed.
@@ -131,6 +133,7 @@ impl fmt::Display for Service {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Service::Refused(error) => write!(f, "fail ({error})"),
+            Service::DatabaseRefused(error) => write!(f, "fail in one database ({error})"),
             Service::Standby { .. } => write!(f, "read"),
             Service::Primary { commit, .. } => match commit {
                 Ok(_) => write!(f, "commit"),

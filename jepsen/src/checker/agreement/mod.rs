@@ -73,6 +73,7 @@ fn judge_attempts(history: &History) -> Vec<Vec<Judged<'_>>> {
         };
         let got = match attempt.service {
             Service::Refused(_) => Got::Nothing,
+            Service::DatabaseRefused(_) => Got::OtherDatabase,
             Service::Primary { commit: Ok(_), .. } => Got::Commit,
             Service::Primary { newest, .. } | Service::Standby { newest } if is_stale(newest) => {
                 Got::StaleRead

@@ -9,7 +9,8 @@ const SYNC: Question = Question::Check(Check::Sync);
 const LONG: usize = 20;
 
 /// Builds a history of two members, with one letter per second for the clients of each: `c` commit,
-/// `w` read from a primary that cannot commit, `r` read, `s` read only the first row, `x` fail.
+/// `w` read from a primary that cannot commit, `r` read, `s` read only the first row, `x` fail,
+/// `d` fail in one database.
 /// `member` gives the same answer every second.
 fn history(clients: [&str; 2], member: usize, question: Question, is_yes: bool) -> History {
     let mut history = History {
@@ -25,6 +26,7 @@ fn history(clients: [&str; 2], member: usize, question: Question, is_yes: bool) 
                 b'w' => primary(Err("query timed out".to_owned())),
                 b'r' => Service::Standby { newest },
                 b's' => Service::Standby { newest: 1 },
+                b'd' => Service::DatabaseRefused("FATAL".to_owned()),
                 _ => Service::Refused("FATAL".to_owned()),
             };
             history.attempts.push(Attempt {
@@ -142,4 +144,13 @@ fn a_member_that_was_not_probed_is_no_pass() {
     let mut history = history(["c", "r"], 0, PRIMARY, true);
     history.attempts.pop();
     assert_eq!(check(&history).unknown, ["m2 was not probed"]);
+}
+
+#[test]
+fn one_failing_database_stops_a_member_only_if_another_serves_it() {
+    assert_eq!(accepted(["d", "r"], 0, PRIMARY, false), ONLY_NO);
+    assert_eq!(accepted(["c", "d"], 1, REPLICA, false), ONLY_NO);
+    let read_only = Question::Check(Check::ReadOnly);
+    assert_eq!(accepted(["d", "d"], 1, read_only, false), ONLY_YES);
+    assert_eq!(accepted(["d", "d"], 1, Question::IsHealthy, false), ONLY_NO);
 }

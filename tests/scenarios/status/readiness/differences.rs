@@ -30,6 +30,8 @@ fn a_database_without_its_directory_is_reported() -> Result<()> {
         wait_sql(&cluster, member, is_inspected, "true")?;
     }
     let path = format!("base/{oid}");
+    // Otherwise the primary would move.
+    cluster.ctl(&["pause", "--yes"])?;
     for member in [primary, standby].map(|index| &cluster.members[index]) {
         wait_check(&cluster, &member.name, DEPENDENCIES, "passed", "")?;
         let (directory, removed) = (member.data_dir().join(&path), member.volume().join(&oid));
@@ -38,6 +40,7 @@ fn a_database_without_its_directory_is_reported() -> Result<()> {
         fs::rename(&removed, &directory)?;
         wait_check(&cluster, &member.name, DEPENDENCIES, "passed", "")?;
     }
+    cluster.ctl(&["resume"])?;
     cluster.finish()
 }
 
@@ -49,13 +52,15 @@ fn a_primary_that_cannot_checkpoint_is_switched_over_and_reinitialized() -> Resu
     cluster.sql(primary, "CREATE DATABASE shop")?;
     let query = "SELECT oid::text FROM pg_database WHERE datname = 'shop'";
     let oid = cluster.sql(primary, query)?.concat();
+    let writers = cluster.start_writers(2)?;
     // The new database's pages are still in shared buffers, so every checkpoint now fails.
     let directory = old.data_dir().join("base").join(&oid);
     fs::rename(directory, old.volume().join(&oid))?;
     ensure!(cluster.sql(primary, "CHECKPOINT").is_err());
 
-    let writers = cluster.start_writers(2)?;
-    cluster.ctl(&["switchover", "--yes"])?;
+    cluster.wait_other_primary(primary, WAIT_TIMEOUT)?;
+    let history = cluster.ctl(&["history", "-v"])?;
+    ensure!(history.contains("database-logins"), "{history}");
     cluster.ctl(&["reinit", &old.name, "--yes"])?;
     let successor = cluster.wait_replicating(WAIT_TIMEOUT)?;
     ensure!(successor != primary);

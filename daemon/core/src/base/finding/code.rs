@@ -96,6 +96,7 @@ codes! {
     PostgresVersion [Advisory] "{} runs an older minor version of PostgreSQL",
     UndoBinaries [Advisory] "{} lacks the PostgreSQL version that `upgrade undo` needs",
     Logins [] "New sessions fail on {}",
+    DatabaseLogins [] "New sessions fail in a database on {}",
     CommitProbe [] "{} cannot commit",
     Checkpoints [Public] "{} does not complete checkpoints",
     SqlAccess [] "clusterd cannot query PostgreSQL on {}",

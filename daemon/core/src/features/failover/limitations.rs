@@ -43,6 +43,7 @@ impl Limitations {
         };
         let mut found = Limitations::differences(view, own);
         let of_databases = [
+            Code::DatabaseLogins,
             Code::DatabaseDependencies,
             Code::CollationVersions,
             Code::EndpointAddresses,

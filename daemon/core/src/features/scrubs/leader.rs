@@ -3,8 +3,6 @@
 //! A repair consists of ordinary requests: a switchover if the member is the primary, then a reinit
 //! from a primary that was scrubbed after the corruption was recorded.
 
-use std::time::Duration;
-
 use super::state::{CorruptionPolicy, Reference};
 use crate::base::durability::Mode;
 use crate::base::finding::Code;
@@ -17,16 +15,12 @@ use crate::cluster::state::ClusterState;
 use crate::cluster::verdict::{Verdict, propose};
 use crate::cluster::view::ClusterView;
 use crate::features::backups::state::run::{BackupOutcome, RunKind};
+use crate::features::planned_work::leader::attempts::{self, NoAttempt};
 use crate::features::planned_work::leader::requests::{self, STEP_LIMIT};
 use crate::features::planned_work::leader::schedules;
 use crate::features::planned_work::state::request::{Request, RequestKind, RequestOutcome, Step};
 use crate::features::planned_work::target;
 use crate::features::replication::{cloning, delayed};
-
-/// How many times each step is tried before it is left to an operator.
-const ATTEMPTS: usize = 3;
-/// Long enough for a restart or a failover to end.
-const RETRY_AFTER: Duration = Duration::from_secs(60);
 
 /// Why a corrupt member is not being repaired now.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -308,32 +302,29 @@ fn reinit(
     })
 }
 
-/// The id of the next request. Ids are derived from the record, so a new leader continues the count.
+/// The id of the next request.
 fn next_attempt(
     view: &ClusterView,
     name: &MemberName,
     index: u64,
     kind: &RequestKind,
 ) -> Result<RequestId, Blocked> {
-    for attempt in 1..=ATTEMPTS {
-        let id = RequestId(format!("repair-{index}-{}-{attempt}", kind.verb()));
-        let Some(earlier) = view.state.requests.get(&id) else {
-            return Ok(id);
-        };
-        if !kind.moves_primary() && matches!(earlier.step, Step::Ended(RequestOutcome::Done { .. }))
-        {
-            let cause = "the rebuilt copy is corrupt too, so check the hardware first";
-            return Err(Blocked::Manual(cause, name.clone()));
-        }
-        let age = |now: u64| Duration::from_millis(now.abs_diff(earlier.at_unix_ms));
-        if view.wall_unix_ms.is_some_and(|now| age(now) < RETRY_AFTER) {
-            return Err(Blocked::Waiting(
-                "the last attempt was under a minute ago".to_owned(),
-            ));
-        }
+    let purpose = format!("repair-{index}-{}", kind.verb());
+    let mut earlier = attempts::ids(&purpose).filter_map(|id| view.state.requests.get(&id));
+    let is_done = |it: &Request| matches!(it.step, Step::Ended(RequestOutcome::Done { .. }));
+    if !kind.moves_primary() && earlier.any(is_done) {
+        let cause = "the rebuilt copy is corrupt too, so check the hardware first";
+        return Err(Blocked::Manual(cause, name.clone()));
     }
-    let cause = "the repair failed repeatedly (see `clusterctl history`)";
-    Err(Blocked::Manual(cause, name.clone()))
+    attempts::next(view, &purpose).map_err(|none| match none {
+        NoAttempt::TooSoon => {
+            Blocked::Waiting("the last attempt was under a minute ago".to_owned())
+        }
+        NoAttempt::Exhausted => {
+            let cause = "the repair failed repeatedly (see `clusterctl history`)";
+            Blocked::Manual(cause, name.clone())
+        }
+    })
 }
 
 fn is_verified(view: &ClusterView, name: &MemberName, index: u64) -> bool {

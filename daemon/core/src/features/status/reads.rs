@@ -50,16 +50,13 @@ pub fn obstacle(
     let PostgresStatus::Standby(standby) = &report.postgres else {
         return Some(Unfit::NoStandby);
     };
-    let (state, health) = (view.state, &report.health);
+    let state = view.state;
     let tags = state.effective_tags(member, &report.tags);
     let is_out_of_date = is_delayed(&state.settings, member)
         || !accepts_old_data(&state.settings, member)
             && lacks_old_commits(view, standby, wall_unix_ms);
     [
-        (
-            Unfit::NoLogins,
-            health.is_too_full_for_logins() || logins::failure(&report.postgres, health).is_some(),
-        ),
+        (Unfit::NoLogins, fails_logins(view, report)),
         (Unfit::Damaged, is_damaged(view, report)),
         (
             Unfit::CutOff,
@@ -102,6 +99,22 @@ pub fn is_sync_role_current(
     keeps_role
         && isolated_for <= view.times.lease / 2
         && matches!(&report.postgres, PostgresStatus::Standby(it) if it.is_streaming())
+}
+
+/// A database that fails on every member is no reason to keep readers from the others.
+fn fails_logins(view: &ClusterView, report: &MemberReport) -> bool {
+    let health = &report.health;
+    let mut others = view
+        .reports
+        .values()
+        .filter(|it| it.age <= view.times.lease);
+    health.is_too_full_for_logins()
+        || logins::failure(&report.postgres, health).is_some()
+        || others.any(|it| {
+            health
+                .failover
+                .lacks_database_of(&it.report.health.failover, 0)
+        })
 }
 
 /// If every member is corrupt, readers have no better one.

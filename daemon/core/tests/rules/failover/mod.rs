@@ -175,11 +175,15 @@ fn crashed_daemon_gets_two_leases_only_while_its_host_and_server_run() {
     }
 }
 
-/// Makes `b` stream from `upstream`.
 fn follow(fixture: &mut Fixture, upstream: &str) {
+    follow_from(fixture, "b", upstream);
+}
+
+/// Makes `standby` stream from `upstream`.
+pub fn follow_from(fixture: &mut Fixture, standby: &str, upstream: &str) {
     let (member, epoch) = (name(upstream), fixture.state.epoch());
-    let PostgresStatus::Standby(standby) = &mut fixture.report("b").postgres else {
-        panic!("b is not a standby")
+    let PostgresStatus::Standby(standby) = &mut fixture.report(standby).postgres else {
+        panic!("{standby} is not a standby")
     };
     standby.follows = Some(Follows { member, epoch });
 }

@@ -1,5 +1,6 @@
 //! Planned work: switchovers, restarts, reloads, pauses, schedules and maintenance.
 
+mod broken_database;
 mod maintenance;
 mod restart;
 mod rolling;

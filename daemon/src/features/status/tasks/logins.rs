@@ -15,7 +15,7 @@ use crate::reconcile::background::{BackgroundTasks, PROBE_INTERVAL};
 use crate::sys::timers::interval;
 
 /// Each login forks a process, and `log_connections` logs it.
-const LOGIN_INTERVAL: Duration = Duration::from_secs(2);
+pub(super) const LOGIN_INTERVAL: Duration = Duration::from_secs(2);
 const CONNECTIONS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The failures since the last successful login.
@@ -51,9 +51,8 @@ impl BackgroundTasks {
                 }
             } else if !self.is_primary_moving() {
                 let login = self.postgres.probe_login().await;
-                match login {
-                    Login::Works | Login::AvoidsDatabase(..) => failures = Failures::default(),
-                    Login::Fails(_) | Login::Refused(_) | Login::Slow => {}
+                if login == Login::Works {
+                    failures = Failures::default();
                 }
                 let failure = matches!(login, Login::Fails(_)).then(|| failures.add(started));
                 self.findings.lock().health.failover.login_failure = failure;
@@ -86,10 +85,6 @@ impl BackgroundTasks {
         let me = &self.me;
         Some(match login {
             Login::Works => CheckResult::Passed,
-            Login::AvoidsDatabase(database, error) => CheckResult::failed(
-                format!("sessions in the database {database} fail: {error}"),
-                "install what is missing, or update the extension; the other databases keep working",
-            ),
             Login::Fails(error) => CheckResult::failed(
                 format!("every new session fails: {error}"),
                 format!("repair the host, and run `clusterctl restart {me}` if logins still fail"),

@@ -1,5 +1,6 @@
 //! Background tasks for the status.
 
+mod database_logins;
 mod layout;
 pub mod links;
 mod logins;

@@ -1,6 +1,6 @@
 //! What a member reports about its ability to be or to become the primary.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -21,6 +21,9 @@ pub struct FailoverHealth {
     /// Set while new sessions fail in every database, for a reason that may lie with this host.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub login_failure: Option<LoginFailure>,
+    /// This member's result for the databases in which new sessions fail on some member.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub suspect_databases: BTreeMap<String, DatabaseLogin>,
     /// While the server is late: milliseconds since its processes were last seen computing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub computed_age_ms: Option<u64>,
@@ -53,6 +56,42 @@ pub struct FailoverHealth {
     /// The longest Raft election with the timers this daemon runs with, in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub raft_election_ms: Option<u64>,
+}
+
+impl FailoverHealth {
+    /// The databases in which new sessions fail, each with the duration in milliseconds.
+    pub fn failing_databases(&self) -> impl Iterator<Item = (&String, u64)> {
+        let results = self.suspect_databases.iter();
+        results.filter_map(|(name, result)| match result {
+            DatabaseLogin::Works => None,
+            DatabaseLogin::Fails { for_ms } => Some((name, *for_ms)),
+        })
+    }
+
+    /// Whether a database has failed here for `limit_ms`, and is known to work on `other`.
+    pub fn lacks_database_of(&self, other: &FailoverHealth, limit_ms: u64) -> bool {
+        self.failing_databases().any(|(name, for_ms)| {
+            for_ms >= limit_ms && other.suspect_databases.get(name) == Some(&DatabaseLogin::Works)
+        })
+    }
+
+    /// Whether every database that fails here fails on `other` too.
+    pub fn fails_only_like(&self, other: &FailoverHealth) -> bool {
+        let mut failing = self.failing_databases();
+        failing.all(|(name, _)| other.failing_databases().any(|(theirs, _)| theirs == name))
+    }
+}
+
+/// What new sessions in one database get.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DatabaseLogin {
+    /// The latest one worked.
+    Works,
+    /// They fail. The check `database-logins` has the error.
+    Fails {
+        /// The time since the first failure.
+        for_ms: u64,
+    },
 }
 
 /// Consecutive logins that one postmaster has failed. The check `logins` has the error.

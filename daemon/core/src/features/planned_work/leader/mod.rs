@@ -1,5 +1,7 @@
 //! The leader's rules for planned work.
 
+pub(crate) mod attempts;
+pub mod broken_database;
 pub mod maintenance;
 pub mod requests;
 mod restart_result;

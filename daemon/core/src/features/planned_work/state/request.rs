@@ -166,10 +166,12 @@ pub struct Request {
 impl Request {
     /// The actor of the requests that repair corruption.
     pub const BY_REPAIR: &'static str = "corruption_policy";
+    /// The actor of a switchover from a host on which a database fails its logins.
+    pub const BY_LOGINS: &'static str = "database-logins";
 
-    /// Whether the leader made this request to repair corruption.
+    /// Whether the leader made this request because of a fault.
     pub fn is_repair(&self) -> bool {
-        self.by == Self::BY_REPAIR
+        [Self::BY_REPAIR, Self::BY_LOGINS].contains(&self.by.as_str())
     }
 
     /// Whether the request has not ended yet.
