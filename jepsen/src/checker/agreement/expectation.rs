@@ -25,6 +25,8 @@ pub struct Seen {
     pub got: Got,
     /// Whether its links to the other members are impaired.
     pub is_cut_off: bool,
+    /// Whether that has lasted longer than a blip.
+    pub is_lost: bool,
 }
 
 /// The answer that `member` must give, or `None` if the manual allows both.
@@ -57,7 +59,15 @@ pub fn expected(question: Question, member: usize, all: &[Seen]) -> Option<bool>
     }
 }
 
-fn of_check(check: Check, Seen { got, is_cut_off }: Seen, has_commits: bool) -> Option<bool> {
+fn of_check(
+    check: Check,
+    Seen {
+        got,
+        is_cut_off,
+        is_lost,
+    }: Seen,
+    has_commits: bool,
+) -> Option<bool> {
     use Check::*;
     match (got, check) {
         (Got::Nothing, _) | (_, StandbyLeader) => Some(false),
@@ -78,6 +88,6 @@ fn of_check(check: Check, Seen { got, is_cut_off }: Seen, has_commits: bool) -> 
 
         (Got::StaleRead, Sync | Quorum | ReadOnlySync | ReadOnlyQuorum) => Some(false),
         // These allow lag, but not on a standby that has lost the cluster.
-        (Got::StaleRead, Replica | ReadOnly | Async | Readiness) => is_cut_off.then_some(false),
+        (Got::StaleRead, Replica | ReadOnly | Async | Readiness) => is_lost.then_some(false),
     }
 }

@@ -21,6 +21,9 @@ const GRACE: Duration = Duration::from_secs(10);
 /// Synchronous replication does not wait for replay.
 const REPLAY: Duration = Duration::from_secs(2);
 
+/// The manual promises that readers stay connected through an outage of this length.
+const BLIP: Duration = Duration::from_secs(8);
+
 /// Consecutive wrong answers of one member to one question.
 struct Streak<'a> {
     first: &'a Claim,
@@ -98,9 +101,13 @@ fn latest<'a>(attempts: &[Vec<Judged<'a>>], at: Duration) -> Option<Vec<Judged<'
 fn is_wrong(history: &History, attempts: &[Vec<Judged>], claim: &Claim) -> bool {
     let seen = |(attempt, got): Judged| {
         let mut partitions = history.partitions.iter();
-        let is_cut_off =
-            partitions.any(|(it, time)| *it == attempt.member && time.contains(&claim.at));
-        Seen { got, is_cut_off }
+        let partition =
+            partitions.find(|(it, time)| *it == attempt.member && time.contains(&claim.at));
+        Seen {
+            got,
+            is_cut_off: partition.is_some(),
+            is_lost: partition.is_some_and(|(_, time)| claim.at > time.start + BLIP),
+        }
     };
     latest(attempts, claim.at).is_some_and(|latest| {
         let all: Vec<Seen> = latest.into_iter().map(seen).collect();
