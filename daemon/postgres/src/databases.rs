@@ -16,7 +16,7 @@ use crate::conf::conninfo;
 use crate::options::Upstream;
 use crate::server::processes;
 use crate::session::{Session, Text};
-use crate::{ConfigFiles, Error, Postgres, Sessions, StateDir, limits};
+use crate::{ConfigFiles, Error, Postgres, Sessions, StateDir, durable_file, limits};
 
 const DEFAULT: &str = "postgres";
 const FALLBACK: &str = "clusterd";
@@ -251,8 +251,9 @@ impl Postgres {
         }
         if is_new {
             let json = serde_json::json!(usable).to_string();
-            self.on_disk(move |it| it.state_dir().write(FILE, json.as_bytes()))
-                .await??;
+            // Not `on_disk`, which would make a concurrent observation fail.
+            let state_dir = self.state_dir().clone();
+            durable_file::blocking(move || state_dir.write(FILE, json.as_bytes())).await??;
         }
         Ok(())
     }

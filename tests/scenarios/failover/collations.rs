@@ -158,3 +158,31 @@ fn a_mismatch_on_every_host_is_reported_and_blocks_no_failover(
     Ok(())
 }
 step!(a_mismatch_on_every_host_is_reported_and_blocks_no_failover);
+
+/// A standby learns only of the first database that uses each collation.
+#[test]
+fn a_new_primary_compares_every_database() -> Result<()> {
+    let cluster = ClusterBuilder::new("all-collations").start()?;
+    let old = cluster.wait_replicating(WAIT_TIMEOUT)?;
+    for database in ["one", "two"] {
+        cluster.sql(old, &format!("CREATE DATABASE {database}"))?;
+    }
+    let inspected = "SELECT (sessions > 0)::text FROM pg_stat_database WHERE datname = 'two'";
+    for member in 0..3 {
+        crate::hosts::wait_sql(&cluster, member, inspected, "true")?;
+    }
+    let mismatch = "CREATE COLLATION old (provider = icu, locale = 'sv', version = '1.0'); \
+                    CREATE TABLE t (name text COLLATE old PRIMARY KEY)";
+    let primary = &cluster.members[old].name;
+    for database in ["one", "two"] {
+        cluster.sql_in(old, database, mismatch)?;
+        wait_check(&cluster, primary, CHECK, "failed", database)?;
+    }
+    cluster.ctl(&["switchover", "--yes"])?;
+    let new = cluster.wait_replicating(WAIT_TIMEOUT)?;
+    wait_check(&cluster, &cluster.members[new].name, CHECK, "failed", "two")?;
+    for database in ["one", "two"] {
+        cluster.sql_in(new, database, "DROP TABLE t")?;
+    }
+    cluster.finish()
+}

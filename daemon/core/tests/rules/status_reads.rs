@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use cluster_core::base::check::CheckResult;
+use cluster_core::base::finding::Code;
 use cluster_core::base::postgres::Standby;
 use cluster_core::features::failover::state::health::LoginFailure;
 use cluster_core::features::replication::delayed;
@@ -117,4 +119,19 @@ fn a_standby_is_synchronous_only_while_it_knows_that_commits_wait_for_it() {
     assert!(!is_current(&fixture, 2000));
     assert!(propose(&mut fixture.state, rule(2, 1, 1, &["c"])).is_ok());
     assert!(!is_current(&fixture, 0));
+}
+
+#[test]
+fn a_standby_with_other_collations_is_avoided_while_another_member_matches_the_data() {
+    let mut fixture = Fixture::new();
+    let mut compare = |member, result| {
+        let checks = &mut fixture.report(member).health.status.checks;
+        checks.insert(Code::CollationVersions.name().to_owned(), result);
+        judge(&fixture, 0)
+    };
+    assert_eq!(
+        compare("b", CheckResult::failed("differs", "reindex")),
+        None
+    );
+    assert_eq!(compare("a", CheckResult::Passed), Some(Unfit::Damaged));
 }

@@ -40,6 +40,8 @@ struct Database {
     /// Its count of changed rows, and that count before the latest inspection.
     writes: (i64, i64),
     inspected_at: Option<Instant>,
+    /// Whether it may have changed unnoticed, because that count starts again with a new primary.
+    is_outdated: bool,
     uses: BTreeSet<Dependency>,
     /// The locale and the recorded version of each collation in use, by its SQL name.
     recorded: BTreeMap<String, (String, String)>,
@@ -115,6 +117,9 @@ impl Dependencies {
         (self.is_primary, self.tested_at) = (is_primary, None);
         for test in self.tests.values_mut() {
             test.is_compared = false;
+        }
+        for database in self.databases.values_mut() {
+            database.is_outdated = is_primary;
         }
     }
 
@@ -243,7 +248,7 @@ impl Dependencies {
     pub fn mismatches(&self) -> (Vec<Mismatch>, bool) {
         let (mut found, mut is_complete) = (Vec::new(), true);
         for database in self.databases.values() {
-            is_complete &= database.inspected_at.is_some();
+            is_complete &= database.inspected_at.is_some() && !database.is_outdated;
             for (collation, (locale, recorded)) in &database.recorded {
                 let test = self.tests.get(&Dependency::Collation(locale.clone()));
                 is_complete &= test.is_some_and(|test| test.is_compared);
@@ -375,7 +380,9 @@ impl Dependencies {
         let is_blind = !self.is_primary && !has_index;
         let changed = all.iter().filter(|(_, database)| {
             let age = database.inspected_at.map(|at| at.elapsed());
-            database.writes.0 != database.writes.1 || is_blind && age > Some(STANDBY_INTERVAL)
+            database.is_outdated
+                || database.writes.0 != database.writes.1
+                || is_blind && age > Some(STANDBY_INTERVAL)
         });
         let (least, most) = CHANGED_PER_PASS;
         changed
@@ -453,6 +460,7 @@ impl Dependencies {
                 }
             }
         }
+        database.is_outdated = false;
         (database.inspected_at, database.writes.1) = (Some(Instant::now()), database.writes.0);
         Ok(())
     }

@@ -7,6 +7,7 @@ use postgres_protocol::escape::escape_literal;
 use tokio::time::timeout;
 
 use super::processes;
+use crate::session::Session;
 use crate::supervisor::ServerProcess;
 use crate::{Error, Postgres, limits};
 
@@ -56,9 +57,16 @@ impl Postgres {
         let session = self.sessions().connect_to_best(limit, true).await?;
         let parameters = self.config().user_parameters(&self.config().inputs());
         let libraries = parameters.get("session_preload_libraries");
-        for library in libraries.into_iter().flat_map(|list| split(list)) {
+        session.load(libraries.map_or("", String::as_str)).await
+    }
+}
+
+impl Session {
+    /// Loads a value of `session_preload_libraries`.
+    pub(super) async fn load(&self, libraries: &str) -> Result<(), Error> {
+        for library in split(libraries) {
             let load = format!("LOAD {}", escape_literal(library));
-            session.batch(limit, &load).await?;
+            self.batch(limits::STATEMENT, &load).await?;
         }
         Ok(())
     }

@@ -49,7 +49,7 @@ fn failover_and_rewind_ignore_defaults_and_revoked_privileges() -> Result<()> {
     }
     diverge_and_rewind(&mut cluster, old, &session)?;
     cluster.wait_replicating(WAIT_TIMEOUT)?;
-    cluster.finish_with(&["database-dependencies"])
+    cluster.finish_with(&["database-dependencies", "database-logins"])
 }
 
 #[test]

@@ -107,3 +107,57 @@ fn a_standby_that_is_cut_off_or_delayed_gets_no_readers() -> Result<()> {
     }
     cluster.finish()
 }
+
+#[test]
+fn a_library_that_one_database_preloads_moves_the_primary_that_lacks_it() -> Result<()> {
+    let cluster = ClusterBuilder::new("db-library").mode("sync").start()?;
+    let old = cluster.wait_synchronous(1, 2, WAIT_TIMEOUT)?;
+    let libdir = "SELECT setting FROM pg_config WHERE name = 'PKGLIBDIR'";
+    let source = format!("{}/fuzzystrmatch.so", cluster.sql(old, libdir)?.concat());
+    // The path is relative to the data directory, so each member has its own file.
+    let library = |member: usize| cluster.members[member].data_dir().join("../own.so");
+    for member in 0..3 {
+        fs::copy(&source, library(member))?;
+    }
+    cluster.sql(old, "CREATE DATABASE shop")?;
+    cluster.sql(
+        old,
+        "ALTER DATABASE shop SET session_preload_libraries = '../own'",
+    )?;
+    cluster.sql_in(old, "shop", "CREATE TABLE t ()")?;
+
+    fs::remove_file(library(old))?;
+    let new = cluster.wait_other_primary(old, WAIT_TIMEOUT)?;
+    cluster.sql_in(new, "shop", "DROP TABLE t")?;
+    cluster.wait_streaming(2, WAIT_TIMEOUT)?;
+    wait_check(&cluster, old, "/replica", 503)?;
+    fs::copy(&source, library(old))?;
+    wait_check(&cluster, old, "/replica", 200)?;
+    cluster.finish()
+}
+
+#[test]
+fn creating_and_dropping_databases_disturbs_nothing() -> Result<()> {
+    let cluster = ClusterBuilder::new("db-churn").start()?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
+    let member = &cluster.members[primary];
+    let mule = "CREATE DATABASE mule ENCODING 'MULE_INTERNAL' LOCALE 'C' TEMPLATE template0";
+    cluster.sql(primary, mule)?;
+    let before = fs::read_to_string(member.log())?.len();
+    for (statement, exists) in [("CREATE DATABASE x", true), ("DROP DATABASE x", false)].repeat(10)
+    {
+        cluster.sql(primary, statement)?;
+        eventually("the daemon has noted the change", || {
+            let noted = fs::read_to_string(member.state_dir().join("postgres/databases.json"))?;
+            ensure!(noted.contains("\"x\"") == exists, "{noted}");
+            Ok(())
+        })?;
+    }
+    // A primary that is only slow gets 1.5 s before it counts as unresponsive.
+    let log = fs::read_to_string(member.log())?;
+    let silences = log[before..].split("is not responding (for ").skip(1);
+    let mut silences = silences.filter_map(|rest| rest.split(' ').next()?.parse::<u64>().ok());
+    ensure!(silences.all(|ms| ms >= 1500), "{}", &log[before..]);
+    ensure!(!log.contains("database-logins"), "{log}");
+    cluster.finish()
+}

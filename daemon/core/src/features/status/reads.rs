@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+use crate::base::check::CheckResult;
+use crate::base::finding::Code;
 use crate::base::postgres::Standby;
 use crate::base::{Lsn, MemberName, PostgresStatus};
 use crate::cluster::report::MemberReport;
@@ -25,7 +27,7 @@ pub enum Unfit {
     NoStandby,
     /// New sessions fail.
     NoLogins,
-    /// Its data is corrupt or incomplete.
+    /// Its data is corrupt or incomplete, or was sorted with other collations.
     Damaged,
     /// It is out of touch with the cluster, and cannot know what it lacks.
     CutOff,
@@ -117,14 +119,22 @@ fn fails_logins(view: &ClusterView, report: &MemberReport) -> bool {
         })
 }
 
-/// If every member is corrupt, readers have no better one.
+/// If every member has the same fault, readers have no better one.
 fn is_damaged(view: &ClusterView, report: &MemberReport) -> bool {
-    let is_intact =
-        |other: &MemberReport| other.postgres.is_running() && !other.is_confirmed_corrupt();
-    let databases = view.state.databases();
-    let mut reports = databases.filter_map(|(name, _)| view.reports.get(name));
+    let running = || {
+        let databases = view.state.databases();
+        let reports = databases.filter_map(|(name, _)| Some(&*view.reports.get(name)?.report));
+        reports.filter(|other| other.postgres.is_running())
+    };
+    let sorts_like_data = |other: &MemberReport| {
+        let checks = &other.health.status.checks;
+        checks.get(Code::CollationVersions.name()) == Some(&CheckResult::Passed)
+    };
+    let sorts_differently = report.health.fails(Code::CollationVersions)
+        && !view.state.settings.accept_other_collations;
     report.health.failover.missing_volume.is_some()
-        || report.is_confirmed_corrupt() && reports.any(|seen| is_intact(&seen.report))
+        || report.is_confirmed_corrupt() && running().any(|other| !other.is_confirmed_corrupt())
+        || sorts_differently && running().any(sorts_like_data)
 }
 
 /// The primary commits every second, so the last replayed commit shows the age of the data.

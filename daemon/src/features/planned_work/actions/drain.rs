@@ -31,7 +31,12 @@ impl ActionExecutor {
             .cancellable(self.await_transactions(&wait))
             .await??;
         self.callbacks.before_stop().await;
-        let checkpoint = self.postgres.sessions().checkpoint(CHECKPOINT_LIMIT);
+        // The clients of a faulty primary are already waiting.
+        let limit = match context.state.requests.get(&request) {
+            Some(request) if request.is_repair() => CHECKPOINT_LIMIT / 10,
+            _ => CHECKPOINT_LIMIT,
+        };
+        let checkpoint = self.postgres.sessions().checkpoint(limit);
         match context.cancellable(checkpoint).await? {
             // The checkpoint only shortens this member's recovery, and a switchover is the remedy
             // for a primary that cannot write a file.
