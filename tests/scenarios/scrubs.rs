@@ -148,7 +148,11 @@ fn failed_query_marks_corruption_and_old_data_stays_until_verified() -> Result<(
     set(&cluster, &["scrub_rate=1MB"])?;
     cluster.members[standby].kill_host()?;
     cluster.members[standby].start()?;
-    cluster.wait_replicating(WAIT_TIMEOUT)?;
+    wait_text("200", || {
+        Ok(cluster.get(standby, "/health")?.status.to_string())
+    })?;
+    ensure!(cluster.get(standby, "/replica")?.status == 503);
+    wait_text("streaming", || Ok(cluster.get(standby, "/patroni")?.body))?;
     let status = wait_text("corruption_policy is alert", || cluster.status())?;
     ensure!(status.contains("block 1 of file base/"), "{status}");
 
