@@ -5,8 +5,8 @@ use super::*;
 const PRIMARY: Question = Question::Check(Check::Primary);
 const REPLICA: Question = Question::Check(Check::Replica);
 const SYNC: Question = Question::Check(Check::Sync);
-/// Long enough to exceed the grace.
-const LONG: usize = 20;
+/// Long enough to exceed a blip and the grace.
+const LONG: usize = 25;
 
 /// Builds a history of two members, with one letter per second for the clients of each: `c` commit,
 /// `w` read from a primary that cannot commit, `r` read, `s` read only the first row, `x` fail,
