@@ -24,6 +24,11 @@ pub(crate) const RAW_DATABASE_NAME: &str = "\
 CASE WHEN getdatabaseencoding() = 'UTF8' THEN textsend(datname::text) \
   ELSE replace(datname::text, chr(92), repeat(chr(92), 2))::bytea END";
 
+/// The databases `d` that the daemon can log in to. No client encoding of ours can be converted to
+/// `MULE_INTERNAL`.
+pub(crate) const TESTABLE_DATABASES: &str = "FROM pg_database d \
+WHERE datallowconn AND datconnlimit <> -2 AND pg_encoding_to_char(encoding) <> 'MULE_INTERNAL'";
+
 /// Terminates backend `$1` if a session or WAL replay waits for its locks or for its database.
 const YIELD: &str = "\
 SELECT pg_terminate_backend(own.pid) FROM pg_stat_get_activity($1) own WHERE EXISTS (SELECT FROM pg_locks l \

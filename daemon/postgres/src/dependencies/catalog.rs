@@ -23,9 +23,8 @@ impl fmt::Display for Dependency {
     }
 }
 
-/// Follows `SELECT name,`. No client encoding of ours can be converted to `MULE_INTERNAL`. The
-/// column of the ICU locale is new in PostgreSQL 15, and was renamed in 17. Tablespace 1663 is
-/// `pg_default`.
+/// The columns that describe the database `d`. That of the ICU locale is new in PostgreSQL 15, and was
+/// renamed in 17. Tablespace 1663 is `pg_default`.
 pub(super) const DATABASES: &str = "\
 oid, concat_ws('/', datcollate, nullif(datctype, datcollate), \
     substring(row_to_json(d)::text FROM '\"dat(?:icu)?locale\":\"([^\"]*)')) AS locale, \
@@ -33,9 +32,7 @@ oid, concat_ws('/', datcollate, nullif(datctype, datcollate), \
     + pg_stat_get_db_tuples_updated(oid) + pg_stat_get_db_tuples_deleted(oid) END AS writes, \
   CASE dattablespace WHEN 1663 THEN 'base' ELSE format('pg_tblspc/%s/PG_%s_%s', dattablespace, \
     current_setting('server_version_num')::int / 10000, \
-    (SELECT catalog_version_no FROM pg_control_system())) END || '/' || oid::text AS directory \
-FROM pg_database d \
-WHERE datallowconn AND datconnlimit <> -2 AND pg_encoding_to_char(encoding) <> 'MULE_INTERNAL'";
+    (SELECT catalog_version_no FROM pg_control_system())) END || '/' || oid::text AS directory";
 
 /// The library lists of roles and databases, and the plugins of slots, as `name=value`.
 pub(super) const SHARED_LIBRARIES: &str = "\

@@ -16,7 +16,7 @@ use cluster_core::features::status::host::DependencyIndex;
 use tokio::time::Instant;
 
 use crate::session::Text;
-use crate::yielding::RAW_DATABASE_NAME;
+use crate::yielding::{RAW_DATABASE_NAME, TESTABLE_DATABASES};
 use crate::{ConfigFiles, Error, Sessions, limits};
 use catalog::Dependency;
 use files::{LibraryPath, Stamps};
@@ -294,7 +294,10 @@ impl Dependencies {
         } else {
             self.sessions.shared().await?
         };
-        let query = format!("SELECT {RAW_DATABASE_NAME}, {}", catalog::DATABASES);
+        let query = format!(
+            "SELECT {RAW_DATABASE_NAME}, {} {TESTABLE_DATABASES}",
+            catalog::DATABASES
+        );
         let rows = session.query(limits::STATEMENT, &query, &[]).await?;
         let mut known = std::mem::take(&mut self.databases);
         let mut directories = Vec::new();

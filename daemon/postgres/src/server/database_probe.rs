@@ -7,16 +7,14 @@ use tokio_postgres::error::SqlState;
 use super::processes;
 use crate::session::Text;
 use crate::supervisor::ServerProcess;
-use crate::yielding::RAW_DATABASE_NAME;
+use crate::yielding::{RAW_DATABASE_NAME, TESTABLE_DATABASES};
 use crate::{Error, Postgres, limits};
 
-/// Follows `SELECT name,`. Has the libraries that every role's sessions in each database load. No client
-/// encoding of ours can be converted to `MULE_INTERNAL`.
-const DATABASES: &str = "\
+/// The libraries that every role's sessions in the database `d` load.
+const LIBRARIES: &str = "\
 coalesce((SELECT substr(item, strpos(item, '=') + 1) FROM pg_db_role_setting, unnest(setconfig) item \
   WHERE setrole = 0 AND setdatabase IN (0, d.oid) AND starts_with(item, 'session_preload_libraries=') \
-  ORDER BY setdatabase DESC LIMIT 1), '') FROM pg_database d \
-WHERE datallowconn AND datconnlimit <> -2 AND pg_encoding_to_char(encoding) <> 'MULE_INTERNAL'";
+  ORDER BY setdatabase DESC LIMIT 1), '')";
 
 /// One pass tests a tenth of the databases, but at most this many.
 const MAX_PER_PASS: usize = 4;
@@ -47,23 +45,22 @@ impl DatabaseProbe {
     /// Runs one pass, and returns those of the `suspects` that work here.
     ///
     /// # Errors
-    /// The databases could not be listed. The earlier results remain.
+    /// The databases could not be listed, or a login hangs. The earlier results remain, and the next
+    /// pass tests the same databases.
     pub async fn run(&mut self, suspects: &BTreeSet<String>) -> Result<BTreeSet<String>, Error> {
         let (sessions, databases) = (self.postgres.sessions(), self.postgres.databases());
-        let query = format!("SELECT {RAW_DATABASE_NAME}, {DATABASES}");
+        let query = format!("SELECT {RAW_DATABASE_NAME}, {LIBRARIES} {TESTABLE_DATABASES}");
         let rows = sessions.query(limits::STATEMENT, &query, &[]).await?;
         // Our client library cannot log in to a database whose name is not UTF-8.
         let all = BTreeMap::from_iter(rows.iter().filter_map(|row| {
             Some((String::from_utf8(row.get(0)).ok()?, row.get::<_, Text>(1).0))
         }));
         self.failing.retain(|name, _| all.contains_key(name));
-        if !self.waiting.is_empty()
-            && let ServerProcess::Running { pid, .. } = self.postgres.postmaster().process().await?
-        {
-            let blocked = processes::blocked_logins(pid, &self.postgres.options().superuser);
+        if !self.waiting.is_empty() {
+            let blocked = self.blocked_logins().await?;
             self.waiting.retain(|name| blocked.contains(name));
         }
-        let mut due = databases.broken();
+        let (mut due, mut next_turn) = (databases.broken(), self.turn);
         due.extend(suspects.iter().chain(self.failing.keys()).cloned());
         if self.failing.len() < MAX_FAILING {
             // No client uses this one.
@@ -71,7 +68,7 @@ impl DatabaseProbe {
             let count = all.len().div_ceil(10).min(MAX_PER_PASS);
             let first = self.turn % names.clone().count().max(1);
             due.extend(names.cycle().skip(first).take(count).cloned());
-            self.turn = first + count;
+            next_turn = first + count;
         }
         let mut working = BTreeSet::new();
         for name in due {
@@ -87,14 +84,29 @@ impl DatabaseProbe {
                     self.failing.remove(&name);
                     working.extend(suspects.get(&name).cloned());
                 }
-                Err(error) if error.is_timeout() => drop(self.waiting.insert(name)),
+                Err(error) if error.is_timeout() => {
+                    if !self.blocked_logins().await?.contains(&name) {
+                        return Err(error);
+                    }
+                    self.waiting.insert(name);
+                }
                 Err(error) if is_broken(&error) => {
                     self.failing.insert(name, error.server_message());
                 }
                 Err(_) => {}
             }
         }
+        self.turn = next_turn;
         Ok(working)
+    }
+
+    /// The databases in which a login of ours waits for a lock.
+    async fn blocked_logins(&self) -> Result<Vec<String>, Error> {
+        let superuser = &self.postgres.options().superuser;
+        Ok(match self.postgres.postmaster().process().await? {
+            ServerProcess::Running { pid, .. } => processes::blocked_logins(pid, superuser),
+            ServerProcess::None | ServerProcess::Ending { .. } => Vec::new(),
+        })
     }
 }
 

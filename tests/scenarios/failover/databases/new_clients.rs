@@ -161,3 +161,21 @@ fn creating_and_dropping_databases_disturbs_nothing() -> Result<()> {
     ensure!(!log.contains("database-logins"), "{log}");
     cluster.finish()
 }
+
+#[test]
+fn databases_that_cannot_be_tested_are_unknown() -> Result<()> {
+    let cluster = ClusterBuilder::new("untested-db").members(1, 0).start()?;
+    let primary = cluster.wait_primary(WAIT_TIMEOUT)?;
+    let rename = |from: &str, to: &str| {
+        let statement = format!("ALTER FUNCTION pg_catalog.{from} RENAME TO {to}");
+        cluster.sql(primary, &statement)
+    };
+    rename("pg_encoding_to_char", "hidden")?;
+    // Renaming a built-in function invalidates no prepared statement, but a new schema does.
+    cluster.sql(primary, "CREATE SCHEMA invalidation")?;
+    let unknown = "The database-logins check has no recent result";
+    wait_status(&cluster, unknown, true)?;
+    rename("hidden", "pg_encoding_to_char")?;
+    wait_status(&cluster, unknown, false)?;
+    cluster.finish()
+}

@@ -13,20 +13,26 @@ use super::logins::LOGIN_INTERVAL;
 use crate::reconcile::background::{BackgroundTasks, PROBE_INTERVAL};
 
 const REMEDY: &str = "install what is missing, update the extension, or reinitialize this member if \
-                      files are lost; the other databases keep working";
+                      files are lost. If it stays the primary and a standby lacks this fault, switch over";
 
 impl BackgroundTasks {
     pub(crate) async fn probe_databases(self) {
+        self.findings
+            .require_check(Code::DatabaseLogins, LOGIN_INTERVAL);
         let mut probe = DatabaseProbe::new(&self.postgres);
         let mut failing_since = BTreeMap::<String, Instant>::new();
         loop {
             let suspects = self.databases_failing_elsewhere();
             let has_logins = self.findings.lock().health.failover.login_failure.is_none();
-            let mut working = BTreeSet::new();
+            // Other checks report a server that cannot be tested at all.
+            let (mut working, mut is_known) = (BTreeSet::new(), true);
             if has_logins && self.can_run_sql() && !self.is_primary_moving() {
                 match probe.run(&suspects).await {
                     Ok(found) => working = found,
-                    Err(error) => tracing::debug!(%error, "could not list the databases"),
+                    Err(error) => {
+                        tracing::debug!(%error, "could not test the logins of the databases");
+                        is_known = false;
+                    }
                 }
             }
             failing_since.retain(|name, _| probe.failing.contains_key(name));
@@ -45,7 +51,9 @@ impl BackgroundTasks {
             }
             self.findings.lock().health.failover.suspect_databases = results;
             let result = (!problems.is_empty()).then(|| CheckResult::of(&problems, REMEDY));
-            self.findings.set_check(Code::DatabaseLogins, result);
+            if is_known || result.is_some() {
+                self.findings.set_check(Code::DatabaseLogins, result);
+            }
             let is_quiet = suspects.is_empty() && probe.failing.is_empty();
             sleep(if is_quiet {
                 LOGIN_INTERVAL
