@@ -1,7 +1,8 @@
 //! A model of WAL archiving with outages, in which standbys retain little WAL.
 //!
 //! S17: every segment that a primary has completed, and that the current primary's timeline includes, is
-//! archived, or some member is going to archive it. Only the loss of a disk is an excuse.
+//! archived, or some member is going to archive it. There are two excuses: the loss of a disk, and a
+//! failover in `async` mode that abandons the segment, even if a later failover returns to it.
 //!
 //! The model draws its own random numbers and changes nothing else, so it leaves the schedules as they are.
 
@@ -35,6 +36,10 @@ fn segments(data: &Data, start: Lsn) -> impl Iterator<Item = Segment> {
         let (timeline, _) = history.rfind(|(_, begin)| *begin < span(number).end)?;
         Some((number, *timeline))
     })
+}
+
+fn includes(data: &Data, (number, timeline): &Segment) -> bool {
+    data.end_on(*timeline) >= Some(span(*number).end)
 }
 
 fn last_boundary(data: &Data) -> Lsn {
@@ -224,6 +229,10 @@ impl World {
                     && coverage.stranded(ledger, it.1, span(it.0)).is_some()
             };
             let ready = std::mem::take(&mut model.hosts[node].ready);
+            if let Some(primary) = world.current_primary_data().filter(|_| !world.is_sync()) {
+                let is_abandoned = |it: &Segment| ready.contains(it) && !includes(primary, it);
+                model.missing.retain(|it| !is_abandoned(it));
+            }
             model.keep(node, ready, is_stranded);
         });
     }
@@ -246,15 +255,15 @@ impl World {
         });
     }
 
+    fn current_primary_data(&self) -> Option<&Data> {
+        self.intact_data(self.index_of(&self.log.newest().followable()?.holder)?)
+    }
+
     fn check_archive(&mut self, model: &mut Archiving) {
-        let newest = std::rc::Rc::clone(self.log.newest());
-        let Some(primary) = newest.followable().and_then(|it| self.index_of(&it.holder)) else {
+        let Some(data) = self.current_primary_data() else {
             return;
         };
-        let Some(data) = self.intact_data(primary) else {
-            return;
-        };
-        let is_due = |it: &&Segment| data.end_on(it.1) >= Some(span(it.0).end);
+        let is_due = |it: &&Segment| includes(data, it);
         let is_held = |it: &Segment| {
             model
                 .hosts
