@@ -141,7 +141,7 @@ impl Story {
         } else {
             "primary-lost"
         };
-        (is_first && !cause.is_deliberate()).then(|| (what, cause.describe().to_owned()))
+        (is_first && !cause.is_planned()).then(|| (what, cause.describe().to_owned()))
     }
 
     /// Reports only the loss of the last synchronous standby, and the end of that state.

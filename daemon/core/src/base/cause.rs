@@ -40,7 +40,9 @@ pub enum Cause {
     PostgresCrashed,
     /// PostgreSQL was shut down without a switchover.
     PostgresStopped,
-    /// The primary was shut down last, and has unlogged tables that another member would lack.
+    /// The whole cluster was stopped on purpose.
+    Shutdown,
+    /// The same, and the primary has unlogged tables that another member would lack.
     AllStopped,
     /// PostgreSQL stopped answering.
     PostgresWedged,
@@ -73,6 +75,16 @@ impl Cause {
         self.is_requested() || *self == Cause::DemoteCluster
     }
 
+    /// Whether the whole cluster was stopped on purpose, at once or member by member.
+    pub fn is_shutdown(&self) -> bool {
+        matches!(self, Cause::Shutdown | Cause::AllStopped)
+    }
+
+    /// Whether nothing has failed.
+    pub fn is_planned(&self) -> bool {
+        self.is_deliberate() || self.is_shutdown()
+    }
+
     /// The cause as a phrase for people.
     pub fn describe(&self) -> &str {
         match self {
@@ -91,7 +103,7 @@ impl Cause {
             Cause::PromotionStalled => "the promotion did not finish in time",
             Cause::PostgresCrashed => "PostgreSQL crashed",
             Cause::PostgresStopped => "PostgreSQL stopped",
-            Cause::AllStopped => "PostgreSQL stopped on all members",
+            Cause::Shutdown | Cause::AllStopped => "the cluster was stopped on purpose",
             Cause::PostgresWedged => "PostgreSQL stopped responding",
             Cause::Other(text) => text,
         }

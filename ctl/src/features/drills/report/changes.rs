@@ -30,7 +30,7 @@ pub(super) fn find(records: &Records, objectives: Objectives, now_unix_ms: u64) 
     let mut found = Changes::default();
     for mut change in primary_changes(&history, has_overrides, is_standby_cluster) {
         let list = match change.kind {
-            Bootstrap | Switchover | Restart | Restore | Upgrade => continue,
+            Bootstrap | Switchover | Restart | Restore | Upgrade | Shutdown => continue,
             // A drill has its own entry.
             Failover | UnplannedRestart if change.drill.is_some() => continue,
             Failover | UnplannedRestart => &mut found.failovers,

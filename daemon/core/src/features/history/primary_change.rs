@@ -77,6 +77,8 @@ pub enum ChangeKind {
     QuorumRecovery,
     /// A major upgrade, or its undo.
     Upgrade,
+    /// The whole cluster was stopped on purpose, until it was started again.
+    Shutdown,
 }
 
 impl ChangeKind {
@@ -91,6 +93,7 @@ impl ChangeKind {
             Cause::DemoteCluster => ChangeKind::Demotion,
             Cause::PromoteCluster => ChangeKind::Promotion,
             Cause::QuorumRecovery => ChangeKind::QuorumRecovery,
+            Cause::Shutdown | Cause::AllStopped => ChangeKind::Shutdown,
             Cause::ManualFailover
             | Cause::PrimarySilent
             | Cause::LeaseExpired
@@ -98,7 +101,6 @@ impl ChangeKind {
             | Cause::PromotionStalled
             | Cause::PostgresCrashed
             | Cause::PostgresStopped
-            | Cause::AllStopped
             | Cause::PostgresWedged
             | Cause::Other(_) => ChangeKind::Failover,
         }

@@ -213,7 +213,7 @@ impl Reader {
             loss: NO_LOSS,
             ..self.begin(cause.clone(), entry)
         });
-        if !cause.is_deliberate() {
+        if !cause.is_planned() {
             change.failure_index.get_or_insert(entry.index);
         }
         if std::mem::take(&mut self.discards_commits)

@@ -80,6 +80,7 @@ pub fn ends_planned_change(event: &v1::Event, changes: &[PrimaryChange]) -> bool
                 | ChangeKind::Upgrade
                 | ChangeKind::Restore
                 | ChangeKind::SiteSwitchover
+                | ChangeKind::Shutdown
         ) && change.failure_index.is_none()
             && change
                 .activation

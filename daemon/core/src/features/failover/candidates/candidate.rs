@@ -349,7 +349,7 @@ pub(crate) fn prefers_running(view: &ClusterView) -> bool {
     view.state.settings.mode != Mode::Async
         && view.state.pause.is_none()
         && view.state.moving_request().is_none()
-        && cause.is_some_and(|cause| !cause.is_deliberate())
+        && cause.is_some_and(|cause| !cause.is_planned())
         && !is_recovery_better(view)
 }
 

@@ -107,7 +107,7 @@ pub fn succession(view: &ClusterView) -> Verdict {
     // Only the source of an upgrade has the logical slots.
     let upgrade = view.state.upgrade_in(UpgradeStage::Starting);
     let upgrade = upgrade.filter(|_| view.state.is_new_generation());
-    let preferred = wanted.as_ref().or_else(|| demoted_primary(view.state));
+    let preferred = wanted.as_ref().or_else(|| stopped_primary(view.state));
     let preferred = preferred.or(upgrade.map(|it| &it.spec.source));
     let preferred = preferred.or_else(|| continuation::keeper_of_unlogged(view));
     prefer(view, &mut assessment, preferred);
@@ -188,10 +188,11 @@ fn was_ended_by_request(view: &ClusterView) -> bool {
     is_promoted_cluster || cause.is_some_and(Cause::is_deliberate)
 }
 
-/// The primary that stopped for a demotion which was then aborted.
-fn demoted_primary(state: &ClusterState) -> Option<&MemberName> {
+/// The primary that stopped with the whole cluster, or for a demotion which was then aborted.
+fn stopped_primary(state: &ClusterState) -> Option<&MemberName> {
     let epoch_state = state.own_epoch_state()?;
-    (epoch_state.ended_because == Some(Cause::DemoteCluster)).then_some(&epoch_state.holder)
+    let cause = epoch_state.ended_because.as_ref()?;
+    (cause.is_shutdown() || *cause == Cause::DemoteCluster).then_some(&epoch_state.holder)
 }
 
 /// Moves the requested member to the front if it is at the best position or can fetch what it

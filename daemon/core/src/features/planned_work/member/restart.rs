@@ -119,9 +119,18 @@ pub(crate) fn cause_of_stop(view: &MemberView, held: &EpochState) -> Cause {
     if held.fork.is_none() && held.continues(view.state) {
         // The start has failed, and the next one belongs to the same operation.
         held.reason.clone()
-    } else if is_last && view.postgres.holds_unlogged_rows() {
-        Cause::AllStopped
+    } else if is_last {
+        shutdown_cause(view)
     } else {
         Cause::PostgresStopped
+    }
+}
+
+/// Why a primary releases its epoch when the whole cluster stops.
+pub(crate) fn shutdown_cause(view: &MemberView) -> Cause {
+    if view.postgres.holds_unlogged_rows() {
+        Cause::AllStopped
+    } else {
+        Cause::Shutdown
     }
 }
