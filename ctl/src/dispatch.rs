@@ -13,7 +13,7 @@ use crate::features::membership::args::MembersCommand;
 use crate::features::membership::{self, local};
 use crate::features::notifications::webhook;
 use crate::features::planned_work::args::MaintenanceCommand;
-use crate::features::planned_work::{cancel, maintenance, operations, schedule};
+use crate::features::planned_work::{cancel, maintenance, operations, schedule, shutdown};
 use crate::features::security::args::audit::AuditCommand;
 use crate::features::security::{access, audit, rotate, tls};
 use crate::features::sites::args::SiteCommand;
@@ -152,6 +152,8 @@ pub async fn run(arguments: Arguments) -> Result<(), CliError> {
         Command::Restart(args) => operations::restart(&context, &args).await,
         Command::Reload(args) => operations::reload(&context, &args).await,
         Command::Reinit(args) => operations::reinit(&context, &args).await,
+        Command::Stop(args) => Box::pin(shutdown::stop(&context, &args)).await,
+        Command::Start(args) => Box::pin(shutdown::start(&context, &args)).await,
         Command::Pause(change) => operations::pause(&context, &change).await,
         Command::Resume(change) => operations::resume(&context, &change).await,
         Command::Cancel(args) => Box::pin(cancel::run(context, &args)).await,

@@ -317,6 +317,20 @@ impl Planned for Fake {
         }))
     }
 
+    async fn stop_cluster(
+        &self,
+        _: Request<v1::StopClusterRequest>,
+    ) -> Result<Response<v1::StopClusterReply>, Status> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn start_cluster(
+        &self,
+        _: Request<v1::StartClusterRequest>,
+    ) -> Result<Response<v1::StartClusterReply>, Status> {
+        Err(Status::unimplemented(""))
+    }
+
     async fn end_maintenance(
         &self,
         request: Request<v1::EndMaintenanceRequest>,

@@ -12,7 +12,7 @@ use crate::help_entry::entry;
 pub const GROUPS: &[(&str, &str)] = &[
     ("Set up", "init invite join members import-patroni unmanage demo"),
     ("Inspect", "status list doctor explain history logs bundle"),
-    ("Operate", "settings switchover restart reload upgrade maintenance webhook pause resume cancel local"),
+    ("Operate", "settings switchover restart reload upgrade maintenance stop start webhook pause resume cancel local"),
     ("Repair", "failover reinit scrub recover"),
     ("Back up and restore", "backup restore snapshot dr"),
     ("Run a second site", "site handoff promote-cluster demote-cluster"),
@@ -68,6 +68,8 @@ pub const EXAMPLES: &[&str] = &[
     "reload db1 db2",
     "maintenance on db3 --for 2h",
     "maintenance off db3",
+    "stop --reason weekend",
+    "start",
     "pause --reason 'network work'",
     "resume",
     "cancel 5f3a9c0e12b4d678",

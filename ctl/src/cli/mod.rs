@@ -14,6 +14,7 @@ use crate::features::history::args::{Events, History};
 use crate::features::membership::args::{Local, MembersCommand};
 use crate::features::planned_work::args::{
     Cancel, Failover, Flush, MaintenanceCommand, Reinit, ReloadArgs, Restart, Switchover,
+    WholeCluster,
 };
 use crate::features::restore::args::Restore;
 use crate::features::scrubs::args::Scrub;
@@ -109,6 +110,10 @@ pub enum Command {
     Reload(ReloadArgs),
     /// Reinitialize a standby from a fresh copy of the data
     Reinit(Reinit),
+    /// Stop PostgreSQL on all members, cleanly and until `start`
+    Stop(WholeCluster),
+    /// Start a cluster that `stop` has stopped
+    Start(WholeCluster),
     /// Pause automatic failover and all other automatic actions
     Pause(ChangeArgs),
     /// Resume automatic actions after a pause

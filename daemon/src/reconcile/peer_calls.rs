@@ -185,6 +185,7 @@ fn may_forward(from: &MemberName, command: &Command) -> bool {
         | Command::RestoredBackup { member, .. }
         | Command::Restored { member, .. } => member == from,
         Command::Site(command) => command.is_request(),
+        Command::Shutdown(command) => command.is_request(),
         Command::Drill(command) => command.may_come_from(from),
         Command::Upgrade(_, command) => command.may_come_from(from),
         Command::Security(command) => command.may_come_from(from),

@@ -206,3 +206,14 @@ pub struct Cancel {
     #[command(flatten)]
     pub change: ChangeArgs,
 }
+
+/// Arguments of `stop` and `start`.
+#[derive(Clone, Debug, Args)]
+pub struct WholeCluster {
+    /// Dry run and reason.
+    #[command(flatten)]
+    pub change: ChangeArgs,
+    /// Wait this long for the result, e.g. 30, 30s, 5min
+    #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "10min")]
+    pub timeout: Duration,
+}

@@ -86,6 +86,7 @@ pub(crate) async fn run(mut context: Context, args: &Cancel) -> Result<(), CliEr
         | Kind::MemberJoin
         | Kind::Upgrade(_)
         | Kind::Pause
+        | Kind::Stop
         | Kind::Maintenance => Err(not_cancellable(open)),
     }?;
     // It has shown the resulting state, which is the only JSON document.

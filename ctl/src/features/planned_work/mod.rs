@@ -5,3 +5,4 @@ pub(crate) mod cancel;
 pub mod maintenance;
 pub mod operations;
 pub mod schedule;
+pub mod shutdown;

@@ -38,6 +38,8 @@ pub enum OperationKind {
     Schedule,
     /// An upgrade to a new major version.
     Upgrade(UpgradePhase),
+    /// A stop of the whole cluster, until it is started.
+    Stop,
 }
 
 impl OperationKind {

@@ -148,7 +148,7 @@ pub enum Action {
     },
     /// Allow client connections again after a cancelled switchover.
     Undrain,
-    /// Checkpoint, then stop cleanly, so that a planned restart needs no crash recovery.
+    /// Checkpoint, then stop cleanly, so that the next start needs no crash recovery.
     StopForRestart {
         /// The primary's epoch.
         epoch: Epoch,
@@ -176,6 +176,8 @@ pub enum Action {
     },
     /// Kill processes of this data directory that the guard did not start.
     KillForeign,
+    /// Shut a standby down, because the whole cluster stops.
+    StopStandby,
     /// Restart a standby.
     RestartStandby {
         /// The restart request; `None` if the restart raises a parameter or loads logical slots.

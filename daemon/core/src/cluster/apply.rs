@@ -11,7 +11,7 @@ use crate::features::backups::apply::catalog;
 use crate::features::failover::apply::missing_members;
 use crate::features::history::entry::EventKind;
 use crate::features::membership::apply::{bootstrap, dissolve, members};
-use crate::features::planned_work::apply::{maintenance, requests, schedule};
+use crate::features::planned_work::apply::{maintenance, requests, schedule, shutdown};
 use crate::features::planned_work::state::Pause;
 use crate::features::replication::apply::{sync_bypass, sync_quorum};
 use crate::features::restore::apply::origin;
@@ -33,7 +33,7 @@ pub fn apply(
         unix_ms: stamp.at_unix_ms,
     };
     if let Some(start) = Start::of(state, &stamp.command) {
-        conflicts::check_upgrade(state, start)?;
+        conflicts::check_exclusive(state, start)?;
     }
     dissolve::check_not_dissolved(state, &stamp.command)?;
     let applied = dispatch(state, at, &stamp.command)?;
@@ -107,6 +107,7 @@ fn dispatch(
             let was_open = state.activated_quorum().is_some();
             let applied = sync_quorum::activate(state, at, *epoch, *rule, *position, by)?;
             if !was_open {
+                state.final_wal = None;
                 sites::apply::on_activation(state, at);
             }
             Ok(applied)
@@ -240,6 +241,7 @@ fn dispatch(
         Command::ClearCorruption { member } => Ok(scrubs::apply::clear(state, at, member)),
         Command::Drill(command) => drills::apply::apply(state, at, command),
         Command::Security(command) => security::apply::apply(state, at, command),
+        Command::Shutdown(command) => shutdown::apply(state, at, command),
         Command::Site(command) => sites::apply::apply(state, at, command),
         Command::Upgrade(id, command) => {
             crate::features::upgrade::apply::apply(state, at, id, command)

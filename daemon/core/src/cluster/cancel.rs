@@ -108,6 +108,7 @@ pub fn cancellation(
         | Action::Fence { .. }
         | Action::Quarantine { .. }
         | Action::KillForeign
+        | Action::StopStandby
         | Action::RestartStandby { .. }
         | Action::Reload { .. }
         | Action::SavePreviousData { .. }

@@ -15,7 +15,7 @@ use crate::features::backups::state::run::{BackupOutcome, RunKind};
 use crate::features::drills::commands::DrillCommand;
 use crate::features::failover::commands::Grant;
 use crate::features::failover::state::{FastForward, MissingMembers};
-use crate::features::planned_work::commands::{MaintenanceSpec, ScheduleSpec};
+use crate::features::planned_work::commands::{MaintenanceSpec, ScheduleSpec, ShutdownCommand};
 use crate::features::planned_work::state::request::{RequestKind, RequestOutcome, Step};
 use crate::features::planned_work::state::schedule::ScheduleSlot;
 use crate::features::replication::state::sync_bypass::SyncBypass;
@@ -481,6 +481,8 @@ pub enum Command {
     Security(Box<SecurityCommand>),
     /// Advances the major upgrade with this id.
     Upgrade(RequestId, Box<UpgradeCommand>),
+    /// Stops or starts the whole cluster.
+    Shutdown(ShutdownCommand),
 }
 
 impl From<SecurityCommand> for super::command::Command {

@@ -11,6 +11,7 @@ use crate::base::{MemberName, Rejected};
 use crate::features::backups::state::run::RunKind;
 use crate::features::drills::commands::DrillCommand;
 use crate::features::drills::state::DrillKind;
+use crate::features::planned_work::commands::ShutdownCommand;
 use crate::features::planned_work::state::request::RequestKind;
 use crate::features::security::commands::SecurityCommand;
 use crate::features::security::commands::tls::TlsCommand;
@@ -54,6 +55,7 @@ pub enum Start {
     Maintenance,
     Schedule,
     Upgrade,
+    Stop,
 }
 
 /// When an open operation prevents a start.
@@ -88,6 +90,9 @@ pub fn conflict(starting: Start, running: OperationKind) -> Option<Conflict> {
         Maintenance,
     ];
 
+    if starting == Stop {
+        return prevents_stop(running).then_some(Conflict::Always);
+    }
     let refused: &[&[Start]] = match running {
         Open::Switchover | Open::Failover => &[DEFERRABLE, MOVES, &[Demotion]],
         // Requests to one member are queued, not refused.
@@ -114,6 +119,14 @@ pub fn conflict(starting: Start, running: OperationKind) -> Option<Conflict> {
         Open::Handoff(HandoffPhase::Unconfirmed) => &[&[Promotion]],
         Open::Handoff(HandoffPhase::Confirmed) => &[SITE, &[Promotion]],
         Open::CaRotation => &[&[CaRotation]],
+        Open::Stop => &[
+            DEFERRABLE,
+            NEW_DATA,
+            MOVES,
+            SITE,
+            SERVER,
+            &[Reload, RestoreDrill, Promotion, Handoff],
+        ],
         Open::Pause => &[&[FailoverDrill, Repair, Schedule, Upgrade]],
         Open::Maintenance if starting == Repair => return Some(Conflict::SameMember),
         Open::Maintenance | Open::MemberJoin => &[&[FailoverDrill, Upgrade]],
@@ -125,6 +138,20 @@ pub fn conflict(starting: Start, running: OperationKind) -> Option<Conflict> {
     };
     let is_refused = refused.iter().any(|group| group.contains(&starting));
     is_refused.then_some(Conflict::Always)
+}
+
+/// A stop gives way to whatever needs a running server, and to a pause, which would start none.
+fn prevents_stop(running: OperationKind) -> bool {
+    use OperationKind::*;
+    match running {
+        Restore(phase) => phase != RestorePhase::Unconfirmed,
+        Upgrade(phase) => phase != UpgradePhase::Unconfirmed,
+        Handoff(phase) => phase == HandoffPhase::Confirmed,
+        Switchover | Failover | Restart | RollingRestart | Reload | Reinit | Snapshot | Backup
+        | Drill | Demotion | Promotion | Pause => true,
+        Verify | Prune | Scrub | QuorumRecovery | CaRotation | MemberJoin | Maintenance
+        | Schedule | Stop => false,
+    }
 }
 
 /// Describes the first open operation that prevents `starting` on `member`, with the remedy.
@@ -156,6 +183,7 @@ pub fn obstacle_among(
 pub fn describe_obstacle(open: &Operation, is_same_kind: bool) -> String {
     let mut text = match open.kind {
         OperationKind::Pause => "the cluster is paused".to_owned(),
+        OperationKind::Stop if open.needs_operator => "the cluster is stopped".to_owned(),
         OperationKind::Schedule => format!("the {} is scheduled", open.description),
         _ => format!("the {} is in progress", open.description),
     };
@@ -183,16 +211,20 @@ pub fn check(state: &ClusterState, command: &Command) -> Result<(), Rejected> {
     found.map_or(Ok(()), |text| Err(Rejected::Refused(text)))
 }
 
-/// The check of `apply` for the pairs that include an upgrade. Changing one of those pairs in the
-/// table therefore needs a new feature version.
+/// The check of `apply` for the pairs that include an upgrade or a stop. Changing one of those pairs
+/// in the table therefore needs a new feature version.
 ///
 /// # Errors
 ///
 /// The operation that prevents `starting`.
-pub fn check_upgrade(state: &ClusterState, starting: Start) -> Result<(), Rejected> {
+pub fn check_exclusive(state: &ClusterState, starting: Start) -> Result<(), Rejected> {
     let open = match starting {
-        Start::Upgrade => state.operations(),
-        _ => Vec::from_iter(state.open_upgrade()),
+        Start::Upgrade | Start::Stop => state.operations(),
+        _ => state
+            .open_upgrade()
+            .into_iter()
+            .chain(state.open_shutdown())
+            .collect(),
     };
     obstacle_among(open, starting, None).map_or(Ok(()), |text| Err(Rejected::Refused(text)))
 }
@@ -243,6 +275,9 @@ impl Start {
                 }
             }
             Command::Site(command) => Start::of_site(state, command)?,
+            Command::Shutdown(ShutdownCommand::Stop { .. }) if state.shutdown.is_none() => {
+                Start::Stop
+            }
             Command::AddMember { .. } => Start::MemberAddition,
             Command::RemoveMember { .. } => Start::MemberRemoval,
             Command::ReplaceMember { .. } => Start::MemberReplacement,

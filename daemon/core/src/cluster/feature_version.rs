@@ -23,6 +23,9 @@ pub const PLAIN_DEFAULTS: u32 = 17;
 /// From this version on, events store their facts as typed values.
 pub const TYPED_EVENTS: u32 = 17;
 
+/// From this version on, the whole cluster can be stopped and started.
+pub const SHUTDOWN: u32 = 17;
+
 impl ClusterState {
     /// Whether every member reads the typed values in events and in the commands that cause them.
     pub fn has_typed_events(&self) -> bool {
@@ -59,6 +62,7 @@ impl Command {
                 TYPED_EVENTS
             }
             Command::RecordUnloggedReset { .. } => PLAIN_DEFAULTS,
+            Command::Shutdown(_) => SHUTDOWN,
             Command::ChangeSettings { change, .. } => {
                 let of_pool_mode = names_pool_mode(change).then_some(PLAIN_DEFAULTS);
                 change.feature_version().max(of_pool_mode).unwrap_or(OLDEST)

@@ -7,7 +7,9 @@ use crate::features::failover::candidates::candidate::{Assessment, assess};
 use crate::features::failover::forecast::after_loss;
 use crate::features::failover::leader::{fallback, missing_members, patience};
 use crate::features::membership::leader::housekeeping;
-use crate::features::planned_work::leader::{maintenance, requests, rolling_restart, schedules};
+use crate::features::planned_work::leader::{
+    maintenance, requests, rolling_restart, schedules, shutdown,
+};
 use crate::features::replication::leader::{bypass, quorum_change};
 use crate::features::replication::sync_status;
 use crate::features::sites::leader::gate;
@@ -62,6 +64,10 @@ pub const RULES: &[DecisionRule] = &[
     DecisionRule {
         name: "upgrade",
         evaluate: upgrade::leader::advance,
+    },
+    DecisionRule {
+        name: "stop",
+        evaluate: shutdown::advance,
     },
     DecisionRule {
         name: "moving-request",
@@ -163,6 +169,15 @@ const DISSOLVED: &[DecisionRule] = &[DecisionRule {
     evaluate: |_| Verdict::Wait(Reason::Dissolved),
 }];
 
+/// The rules that still apply in a stopped cluster. The others need a server, or would choose one.
+const WHILE_STOPPED: &[&str] = &[
+    "describe",
+    "settle-lease",
+    "site-term",
+    "stop",
+    "membership",
+];
+
 /// Chooses the next primary, unless the state of the sites forbids one.
 fn succession(view: &ClusterView) -> Verdict {
     match quorum_recovery::leader::review(view, failover::leader::succession(view)) {
@@ -217,7 +232,10 @@ fn verdicts(view: &ClusterView) -> impl Iterator<Item = RuleVerdict> {
         Some(_) => DISSOLVED,
         None => RULES,
     };
-    let all = rules.iter().map(move |rule| RuleVerdict {
+    let is_stopped = view.state.is_stopped();
+    let rules = rules.iter();
+    let rules = rules.filter(move |rule| !is_stopped || WHILE_STOPPED.contains(&rule.name));
+    let all = rules.map(move |rule| RuleVerdict {
         rule: rule.name,
         verdict: (rule.evaluate)(view),
     });
@@ -226,6 +244,9 @@ fn verdicts(view: &ClusterView) -> impl Iterator<Item = RuleVerdict> {
 
 /// What the leader would do if the primary's host were lost now and its lease had run out.
 pub fn explain(view: &ClusterView) -> (RuleVerdict, Assessment) {
+    if view.state.is_stopped() {
+        return (summarize(view), assess(view));
+    }
     if let Some(leader) = view.state.current_standby_leader() {
         let verdict = RuleVerdict {
             rule: "standby-cluster",

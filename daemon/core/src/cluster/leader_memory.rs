@@ -100,10 +100,10 @@ impl LeaderMemory {
             .as_ref()
             .filter(|epoch_state| epoch_state.phase != Phase::Granted);
         // In a standby cluster, the time without a primary counts from when it stops following its
-        // upstream.
+        // upstream. In a stopped cluster, it counts from the start.
         let follows = state.settings.standby_cluster.is_some();
         self.ended = match (ended, self.ended) {
-            _ if follows => None,
+            _ if follows || state.stops_standbys() => None,
             (Some(epoch_state), Some((epoch, since))) if epoch == epoch_state.epoch => {
                 Some((epoch, since))
             }

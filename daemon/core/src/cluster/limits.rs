@@ -152,6 +152,7 @@ fn texts(command: &mut Command) -> Vec<&mut String> {
         Command::Site(site) => site_texts(site),
         Command::Drill(drill) => drill_texts(drill),
         Command::Upgrade(_, command) => command.texts(),
+        Command::Shutdown(command) => command.texts(),
         Command::Form { .. }
         | Command::Noop { .. }
         | Command::Describe { .. }

@@ -9,13 +9,13 @@ use crate::features::failover::member::fencing::held_epoch;
 use crate::features::failover::member::holder::{as_holder, release_grant, release_revoked};
 use crate::features::failover::member::storage::cannot_write;
 use crate::features::failover::member::{quarantine, seal, volumes};
-use crate::features::planned_work::member::requests;
+use crate::features::planned_work::member::{requests, shutdown};
 use crate::features::replication::member::rejoin;
 use crate::features::{restore, sites, upgrade};
 
 /// Decides this member's next action.
 pub fn decide_member(view: &MemberView) -> MemberVerdict {
-    let verdict = volumes::review(view, next_step(view));
+    let verdict = shutdown::review(view, volumes::review(view, next_step(view)));
     if view.health.membership.is_leaving && verdict.action.starts_work() {
         return idle(Reason::OnRequest(
             "this member was asked to leave".to_owned(),

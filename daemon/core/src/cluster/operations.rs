@@ -11,6 +11,7 @@ impl ClusterState {
         operations::requests(self)
             .chain(self.open_restore())
             .chain(self.open_upgrade())
+            .chain(self.open_shutdown())
             .chain(snapshots::operations::snapshots(self))
             .chain(backups::operations::runs(self))
             .chain(drills::operations::drill(self))

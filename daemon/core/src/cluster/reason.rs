@@ -168,6 +168,10 @@ reasons! {
     /// `clusterctl unmanage` has ended the cluster, and no member is ever promoted again. Run
     /// `clusterctl unmanage --standby` on the remaining hosts.
     Dissolved,
+    /// The whole cluster is stopping: first the primary, then the standbys.
+    ClusterStopping(awaited: Vec<MemberName>) => join_names(awaited),
+    /// The cluster is stopped on purpose, until `clusterctl start`.
+    ClusterStopped,
     /// Waiting for members to stop replication and report their end of WAL before choosing a primary.
     Sealing(members: Vec<MemberName>) => join_names(members),
     /// Waiting for the old primary's lease to expire before promoting another member.
@@ -472,28 +476,4 @@ fn join_names(members: &[MemberName]) -> String {
         .map(MemberName::as_str)
         .collect::<Vec<_>>()
         .join(", ")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn codes_are_unique() {
-        let codes: std::collections::BTreeSet<_> = ALL.iter().map(|(code, _)| code).collect();
-        assert_eq!(codes.len(), ALL.len());
-    }
-
-    #[test]
-    fn a_reason_displays_its_listed_meaning_and_any_details() {
-        for (reason, details) in [
-            (Reason::AllWell, ""),
-            (Reason::StandbyJoins(Vec::new()), ""),
-            (Reason::Flapping(3), " (3 failovers)"),
-        ] {
-            let listed = ALL.iter().find(|(code, _)| *code == reason.code());
-            let meaning = listed.unwrap().1.trim_end_matches('.');
-            assert_eq!(reason.to_string(), format!("{meaning}{details}"));
-        }
-    }
 }

@@ -20,6 +20,7 @@ use crate::features::planned_work::state::Pause;
 use crate::features::planned_work::state::maintenance::Maintenance;
 use crate::features::planned_work::state::request::Request;
 use crate::features::planned_work::state::schedule::{Schedule, ScheduleSlot};
+use crate::features::planned_work::state::shutdown::{FinalWal, Shutdown};
 use crate::features::quorum_recovery::state::QuorumRecovery;
 use crate::features::replication::state::sync_bypass::SyncBypass;
 use crate::features::replication::{archive_only, cascade, delayed};
@@ -147,6 +148,12 @@ pub struct ClusterState {
     /// Major upgrades.
     #[serde(default, skip_serializing_if = "Upgrades::is_empty")]
     pub upgrades: Upgrades,
+    /// Set from `clusterctl stop` until `clusterctl start`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shutdown: Option<Shutdown>,
+    /// The WAL with which the stopped cluster ended, until a primary accepts clients again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub final_wal: Option<FinalWal>,
 }
 
 impl ClusterState {

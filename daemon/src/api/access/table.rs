@@ -91,6 +91,7 @@ pub(crate) fn rpc(path: &str) -> Rule {
 
         ("Admin", "Ask" | "Pause" | "Resume")
         | ("Planned", "Schedule" | "Unschedule" | "BeginMaintenance" | "EndMaintenance")
+        | ("Planned", "StopCluster" | "StartCluster")
         | ("Scrubs", "StartScrub") => OPERATE,
         ("Admin", "SetLogLevel" | "LocalLeave") => Rule::LocalChange,
         ("Admin", "LocalCollect") => Rule::SensitiveRead(OPERATORS),

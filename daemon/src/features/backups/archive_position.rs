@@ -53,6 +53,24 @@ impl BackgroundTasks {
         }
     }
 
+    /// PostgreSQL completes its last segment before the shutdown checkpoint, and its archiver exits
+    /// last. A segment that is still marked as ready has therefore failed.
+    pub(crate) async fn report_final_archiving(self) {
+        let mut tick = interval(FOLLOW_INTERVAL);
+        loop {
+            tick.tick().await;
+            let state = self.state.borrow().state.clone();
+            let mut result = None;
+            if let Some(ended) = state.stopped_epoch().filter(|it| it.holder == self.me) {
+                match self.postgres.has_ready_segments().await {
+                    Ok(has_ready) => result = Some((ended.epoch, !has_ready)),
+                    Err(error) => tracing::debug!(%error, "could not list the unarchived WAL"),
+                }
+            }
+            self.findings.lock().health.backups.final_archiving = result;
+        }
+    }
+
     /// The epoch in which this member is the primary, the start of its timeline, and its oldest WAL.
     fn promoted_epoch(&self) -> Option<(Epoch, Lsn, Lsn)> {
         let PostgresStatus::Primary(primary) = &*self.postgres_status.borrow() else {

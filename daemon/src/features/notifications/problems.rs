@@ -48,7 +48,7 @@ impl ProblemRecorder {
         let local = Arc::clone(&self.status.borrow());
         let is_wanted =
             !local.webhooks.is_empty() || !local.state.security.webhooks.problems.is_empty();
-        if !is_wanted || local.state.last_primary.is_some() {
+        if !is_wanted || local.state.last_primary.is_some() || local.state.is_stopped() {
             *tracker = Tracker::default();
             return None;
         }

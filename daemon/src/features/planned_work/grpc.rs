@@ -1,4 +1,4 @@
-//! The gRPC service for scheduled switchovers, scheduled restarts and member maintenance.
+//! The gRPC service for scheduled operations, member maintenance, and stopping and starting the cluster.
 
 use cluster_core::features::planned_work::commands::ScheduleSpec;
 use cluster_core::features::planned_work::state::schedule::{
@@ -9,8 +9,8 @@ use cluster_host::clock::wall_clock;
 use cluster_proto::v1;
 use tonic::{Request, Response, Status};
 
-use super::ops::maintenance;
 use super::ops::schedule::{self, latest_report, parse_due};
+use super::ops::{maintenance, shutdown};
 use crate::api::access::attributed;
 use crate::api::grpc::ApiState;
 use crate::api::grpc_errors::invalid;
@@ -205,6 +205,24 @@ impl v1::planned_server::Planned for ApiState {
         let ended = maintenance::end(&self.cluster, &member, params.by, params.dry_run).await?;
         let maintenance = ended.map(|ended| wire::maintenance(&member, &ended));
         Ok(Response::new(v1::MaintenanceReply { maintenance }))
+    }
+
+    async fn stop_cluster(
+        &self,
+        request: Request<v1::StopClusterRequest>,
+    ) -> Result<Response<v1::StopClusterReply>, Status> {
+        let params = attributed(request, |message| &mut message.by);
+        let notes = shutdown::stop(&self.cluster, params.by, params.dry_run).await?;
+        Ok(Response::new(v1::StopClusterReply { notes }))
+    }
+
+    async fn start_cluster(
+        &self,
+        request: Request<v1::StartClusterRequest>,
+    ) -> Result<Response<v1::StartClusterReply>, Status> {
+        let params = attributed(request, |message| &mut message.by);
+        shutdown::start(&self.cluster, params.by, params.dry_run).await?;
+        Ok(Response::new(v1::StartClusterReply {}))
     }
 
     async fn unschedule(

@@ -79,7 +79,7 @@ pub(crate) fn action_name(action: &Action) -> &'static str {
         Action::ReplayEverything { .. } => "replaying all WAL",
         Action::StartSealed => "start",
         Action::Attach { .. } => "attach",
-        Action::StopDiverged => "stop",
+        Action::StopDiverged | Action::StopStandby => "stop",
         Action::KeepDiverged => KEEPING_DIVERGED,
         Action::Rewind { .. } => "rewind",
         Action::Clone { .. } => "clone",

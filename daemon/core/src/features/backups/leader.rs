@@ -55,7 +55,8 @@ fn decide_job(view: &ClusterView, kind: RunKind) -> Verdict {
         .state
         .upgrade_stage()
         .is_some_and(|it| it.holds_grants());
-    if view.state.pause.is_some() || !is_open || !has_all_reports || is_protecting || is_upgrading {
+    let is_held = view.state.pause.is_some() || view.state.shutdown.is_some();
+    if is_held || !is_open || !has_all_reports || is_protecting || is_upgrading {
         return Verdict::Pass;
     }
     let Some(due_unix_ms) = due_time(view, kind) else {

@@ -12,6 +12,7 @@ use crate::cluster::state::ClusterState;
 ///
 /// - enough of its standbys;
 /// - its own primary, with the same incarnation;
+/// - a member that has all WAL of that primary or a later one, which stopped with the whole cluster;
 /// - a member promoted in a later epoch. That member's grant blocked the quorum, so it has every
 ///   commit that was or will be acknowledged under it.
 ///
@@ -28,13 +29,16 @@ pub fn unblocked(state: &ClusterState, sealed: &[SealReport]) -> Vec<SyncQuorum>
         .filter(|entry| set.contains(&(entry.member.clone(), entry.incarnation)))
         .map(|entry| entry.epoch)
         .max();
+    let final_wal = state.final_wal.as_ref();
+    let complete = final_wal.filter(|wal| sealed.iter().any(|seal| wal.is_in(seal)));
     with_joint_quorums(&state.live_quorums)
         .into_iter()
         .filter(|rule| {
             let primary = state.ledger.of_epoch(rule.epoch);
             let is_primary_sealed = primary
                 .is_some_and(|entry| set.contains(&(entry.member.clone(), entry.incarnation)));
-            let is_overtaken = newest.is_some_and(|epoch| rule.epoch < epoch);
+            let is_overtaken = newest.is_some_and(|epoch| rule.epoch < epoch)
+                || complete.is_some_and(|wal| rule.epoch <= wal.epoch);
             !(is_primary_sealed || is_overtaken || rule.is_blocked_by_standbys(&set))
         })
         .collect()

@@ -104,6 +104,11 @@ pub enum EventKind {
     Settings,
     Paused,
     Resumed,
+    ClusterStopping,
+    ClusterStopped,
+    /// The cluster is stopped, but its last WAL is not everywhere that it should be.
+    ClusterStoppedUnverified,
+    ClusterStarted,
     Maintenance,
     MaintenanceEnded,
     ScrubRequested,

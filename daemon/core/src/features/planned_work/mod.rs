@@ -1,4 +1,4 @@
-//! Planned work: switchovers, restarts, reloads, pauses, schedules and maintenance.
+//! Planned work: switchovers, restarts, reloads, pauses, schedules, maintenance, and stops of the cluster.
 
 pub mod admission;
 pub mod apply;

@@ -1,6 +1,8 @@
-//! Open requests, pauses, schedules and maintenance.
+//! Open requests, pauses, schedules, maintenance, and a stop of the whole cluster.
 
 use super::state::request::{Request, RequestKind, Step};
+use super::state::shutdown::{Shutdown, ShutdownStage};
+use crate::base::EpochState;
 use crate::base::operation::{Operation, OperationKind as Kind};
 use crate::cluster::state::ClusterState;
 
@@ -75,4 +77,54 @@ pub(crate) fn planned(state: &ClusterState) -> impl Iterator<Item = Operation> {
             .cancellable(true)
     });
     pause.chain(maintenance).chain(schedules)
+}
+
+impl ClusterState {
+    /// The stop of the whole cluster, until it is started. Its members are those with the last WAL.
+    pub fn open_shutdown(&self) -> Option<Operation> {
+        let shutdown = self.shutdown.as_ref()?;
+        let (stage, next) = match (shutdown.stage, &shutdown.problem) {
+            (ShutdownStage::Primary, _) => (
+                "stopping-primary",
+                "wait for the primary to shut down, or run `clusterctl start`".to_owned(),
+            ),
+            (ShutdownStage::Standbys, _) => (
+                "stopping-standbys",
+                "wait for the standbys to shut down, or run `clusterctl start`".to_owned(),
+            ),
+            (ShutdownStage::Stopped, None) => {
+                (Shutdown::VERIFIED, "run `clusterctl start`".to_owned())
+            }
+            (ShutdownStage::Stopped, Some(problem)) => (
+                Shutdown::UNVERIFIED,
+                format!("run `clusterctl start`, preferably with every member, because {problem}"),
+            ),
+        };
+        let operation = Operation::new(Kind::Stop, "stop", "stop of the cluster", stage, next)
+            .started(&shutdown.by, shutdown.at_unix_ms)
+            .on(self.final_wal.iter().flat_map(|wal| &wal.members))
+            .awaiting_operator(shutdown.stage == ShutdownStage::Stopped);
+        Some(operation)
+    }
+
+    /// The epoch whose primary has shut down for the open stop. Only its release has such a cause.
+    pub fn stopped_epoch(&self) -> Option<&EpochState> {
+        let ended = self.own_epoch_state()?;
+        let is_shut_down = ended.ended_because.as_ref()?.is_shutdown();
+        (is_shut_down && self.shutdown.is_some()).then_some(ended)
+    }
+
+    /// Whether the cluster has no primary on purpose, and gets none until it is started.
+    pub fn is_stopped(&self) -> bool {
+        let is_passive = self.settings.standby_cluster.is_some() && self.granted().is_none();
+        self.stops_standbys()
+            || self.stopped_epoch().is_some()
+            || self.shutdown.is_some() && is_passive
+    }
+
+    /// Whether no member may run PostgreSQL.
+    pub fn stops_standbys(&self) -> bool {
+        let shutdown = self.shutdown.as_ref();
+        shutdown.is_some_and(|it| it.stage != ShutdownStage::Primary)
+    }
 }

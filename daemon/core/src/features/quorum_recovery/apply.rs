@@ -137,7 +137,11 @@ fn cancel_operations(
         let failure = crate::features::upgrade::commands::UpgradeCommand::Fail(CAUSE.to_owned());
         crate::features::upgrade::apply::apply(state, at, &open.id, &failure)?;
     }
-    // A paused cluster would not choose a primary.
+    // A stopped or paused cluster would not choose a primary.
+    if state.shutdown.take().is_some() {
+        let text = format!("by {}", spec.by);
+        record_action(state, at, EventKind::ClusterStarted, Some(&spec.by), text);
+    }
     if state.pause.take().is_some() {
         record_action(state, at, EventKind::Resumed, None, spec.by.clone()).by(&spec.by);
     }

@@ -27,6 +27,9 @@ pub fn summarize(evidence: &Evidence, further: Vec<Finding>, routine: &Routine) 
     let service = if let Some(last_primary) = &evidence.state.last_primary {
         findings.push(dissolved(last_primary));
         Service::Down("it is dissolved".to_owned())
+    } else if let Some(found) = stopped(evidence) {
+        findings.push(found);
+        Service::Down("the cluster is stopped on purpose".to_owned())
     } else {
         let service = service(evidence, &mut findings);
         member_findings::collect(evidence, &mut findings);
@@ -64,6 +67,21 @@ fn dissolved(last_primary: &MemberName) -> Finding {
         format!("`clusterctl unmanage` has ended it, and {last_primary} continues on its own");
     let remedy = "run `clusterctl unmanage --standby` on each remaining host";
     Finding::new(Code::Primary, "", cause, remedy).titled("The cluster is dissolved")
+}
+
+/// Stopped servers and hosts are the intended state, so nothing else is reported.
+fn stopped(evidence: &Evidence) -> Option<Finding> {
+    let state = evidence.state;
+    let shutdown = state.shutdown.as_ref().filter(|_| state.is_stopped())?;
+    let mut cause = format!("`clusterctl stop`, by {}", shutdown.by);
+    cause.extend(shutdown.problem.iter().map(|it| format!("; {it}")));
+    let remedy = if evidence.has_quorum {
+        "run `clusterctl start`"
+    } else {
+        "start a majority of the hosts, without which this view may be out of date, and run \
+         `clusterctl start`"
+    };
+    Some(Finding::new(Code::Primary, "", cause, remedy).titled("The cluster is stopped on purpose"))
 }
 
 /// Whether the cluster serves its clients, with a sentence that describes how or why not.

@@ -26,7 +26,7 @@ fn is_isolated(local: &LocalStatus) -> bool {
         .is_some_and(|me| local.raft.voters.contains(&me));
     let is_member =
         local.state.members.contains_key(&local.me) && local.state.last_primary.is_none();
-    is_voter && is_member && voters.up <= voters.total / 2
+    is_voter && is_member && !local.state.is_stopped() && voters.up <= voters.total / 2
 }
 
 /// Runs until it is dropped.

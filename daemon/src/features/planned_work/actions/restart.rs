@@ -1,4 +1,4 @@
-//! The clean shutdown of the primary for a planned restart or demotion.
+//! The clean shutdown of a server for a planned restart, a demotion or a stop of the cluster.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use cluster_core::{ClusterState, Epoch, RequestKind};
 use cluster_postgres::StopMode;
 use tokio::time::Instant;
 
-use crate::reconcile::actions::{ActionExecutor, ActionOutcome, Error, failed_to};
+use crate::reconcile::actions::{ActionExecutor, ActionOutcome, Error, STOP_BUDGET, failed_to};
 
 /// A second checkpoint follows one that took longer than this, to keep the shutdown checkpoint short.
 const LONG_CHECKPOINT: Duration = Duration::from_secs(1);
@@ -72,6 +72,12 @@ impl ActionExecutor {
     pub(crate) async fn stop_primary(&self) -> Result<(), Error> {
         let stopped = self.postgres.stop(StopMode::Fast, STOP_LIMIT).await;
         stopped.map_err(failed_to("stop PostgreSQL"))
+    }
+
+    pub(crate) async fn stop_standby(&self) -> Result<(), Error> {
+        self.callbacks.before_stop().await;
+        let stopped = self.postgres.stop_budgeted(STOP_BUDGET).await;
+        stopped.map(drop).map_err(failed_to("stop PostgreSQL"))
     }
 
     /// Only shortens the outage: a server that refuses connections can still be restarted.

@@ -3,3 +3,4 @@
 pub(crate) mod maintenance;
 pub(crate) mod requests;
 pub mod schedule;
+pub(crate) mod shutdown;

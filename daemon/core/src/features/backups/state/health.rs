@@ -10,7 +10,7 @@ use super::archive_report::{ArchiveReport, RepositoryIdentity};
 use super::job::{JobRecords, ManualJob};
 use super::repository::BackupSetupReport;
 use super::run::FailedBackup;
-use crate::base::MemberName;
+use crate::base::{Epoch, MemberName};
 
 /// This part of a member's [`Health`](crate::Health).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,6 +61,9 @@ pub struct BackupsHealth {
     /// How far this member had archived when it last was the primary.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub archive_position: Option<ArchivePosition>,
+    /// The epoch in which this primary stopped with the whole cluster, and whether it archived everything.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub final_archiving: Option<(Epoch, bool)>,
     /// The latest stranded WAL that it knows to be archived.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub delivered_wal: Option<DeliveredWal>,

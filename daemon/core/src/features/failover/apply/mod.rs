@@ -64,6 +64,9 @@ pub(crate) fn grant(
     if !is_timeline_valid {
         return Err(Rejected::TimelineUsed(grant.timeline));
     }
+    if state.is_stopped() {
+        return Err(Rejected::InvalidState("the cluster is stopped".to_owned()));
+    }
     crate::features::upgrade::apply::check_may_serve(state)?;
     standby_cluster::check_own_primary(state)?;
     if state.site.stops_primary() {

@@ -122,7 +122,10 @@ pub(super) fn expected_loss(
     let epoch_state = view.state.own_epoch_state();
     let epoch_state = epoch_state.filter(|_| view.state.settings.mode == Mode::Async)?;
     let has = |end: Option<Position>| end.is_some_and(|end| chosen.position >= end);
-    if view.state.is_switching_version() || has(assessment.former_end) && has(assessment.best) {
+    let final_wal = view.state.final_wal.as_ref();
+    let is_complete = has(assessment.former_end)
+        || final_wal.is_some_and(|wal| wal.epoch == epoch_state.epoch && wal.is_in(&chosen.seal));
+    if view.state.is_switching_version() || is_complete && has(assessment.best) {
         return None;
     }
     let seen = view.reports.get(&epoch_state.holder);

@@ -111,7 +111,8 @@ pub fn succession(view: &ClusterView) -> Verdict {
     let preferred = preferred.or(upgrade.map(|it| &it.spec.source));
     let preferred = preferred.or_else(|| continuation::keeper_of_unlogged(view));
     prefer(view, &mut assessment, preferred);
-    if (view.state.settings.mode != Mode::Async || view.state.is_switching_version())
+    let is_lossless = view.state.is_switching_version() || starts_after_stop(view.state);
+    if (view.state.settings.mode != Mode::Async || is_lossless)
         && let Some(verdict) = prevent_data_loss(view, &assessment)
     {
         return verdict;
@@ -133,6 +134,12 @@ pub fn succession(view: &ClusterView) -> Verdict {
         }
         None => Verdict::Wait(Reason::NoCandidate(assessment.excluded)),
     }
+}
+
+/// Whether this is the first grant after a stop of the whole cluster, which loses nothing in any mode.
+fn starts_after_stop(state: &ClusterState) -> bool {
+    let final_wal = state.final_wal.as_ref();
+    final_wal.is_some_and(|wal| wal.epoch == state.epoch())
 }
 
 /// Prevents the loss of acknowledged commits in the synchronous modes: waits until the seals block

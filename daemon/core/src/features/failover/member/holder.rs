@@ -87,9 +87,12 @@ pub(crate) fn as_holder(view: &MemberView, epoch_state: &EpochState) -> MemberVe
                 .filter(|(stopped_epoch, _)| *stopped_epoch == epoch);
             let is_clean =
                 matches!(view.postgres, PostgresStatus::Stopped(stopped) if stopped.clean);
+            let is_shut_down = view.state.shutdown.is_some() && epoch_state.is_activated;
             let why = match gave_up {
                 _ if is_demoted && (is_clean || gave_up.is_some()) => Cause::DemoteCluster,
+                Some((_, Cause::Restart)) if is_shut_down => restart::shutdown_cause(view),
                 Some((_, why)) => why.clone(),
+                None if is_clean && is_shut_down => restart::shutdown_cause(view),
                 None if is_clean => restart::cause_of_stop(view, epoch_state),
                 None if !view.holder.may_serve(epoch, view.now, &view.times) => Cause::LeaseExpired,
                 None => Cause::PostgresCrashed,
@@ -246,6 +249,10 @@ fn serve(view: &MemberView, epoch_state: &EpochState, primary: &Primary) -> Memb
     {
         let step = UpgradeStep::Stop { epoch };
         return act(Action::Upgrade(step), Reason::UpgradeStep(step.name()));
+    }
+    if view.state.shutdown.is_some() {
+        let reason = Reason::ClusterStopping(Vec::new());
+        return act(Action::StopForRestart { epoch }, reason);
     }
     if let Some(verdict) = restart::stop(view, epoch_state, primary) {
         return verdict;

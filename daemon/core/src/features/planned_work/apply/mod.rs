@@ -3,3 +3,4 @@
 pub(crate) mod maintenance;
 pub(crate) mod requests;
 pub(crate) mod schedule;
+pub(crate) mod shutdown;

@@ -94,7 +94,7 @@ pub(super) fn record_request(
 }
 
 pub(super) fn check_request(state: &ClusterState, kind: &RequestKind) -> Result<(), Rejected> {
-    crate::cluster::conflicts::check_upgrade(state, kind.into())?;
+    crate::cluster::conflicts::check_exclusive(state, kind.into())?;
     let target = kind.named_member();
     if let Some(name) = target {
         require_database(state, name)?;

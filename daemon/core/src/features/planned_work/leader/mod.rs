@@ -7,3 +7,4 @@ pub mod requests;
 mod restart_result;
 pub mod rolling_restart;
 pub mod schedules;
+pub mod shutdown;

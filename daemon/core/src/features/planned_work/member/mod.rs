@@ -3,3 +3,4 @@
 pub mod pause;
 pub(crate) mod requests;
 pub mod restart;
+pub(crate) mod shutdown;

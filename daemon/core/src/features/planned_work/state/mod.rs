@@ -3,6 +3,7 @@
 pub mod maintenance;
 pub mod request;
 pub mod schedule;
+pub mod shutdown;
 
 use serde::{Deserialize, Serialize};
 

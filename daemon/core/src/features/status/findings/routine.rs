@@ -141,9 +141,12 @@ impl Routine {
     }
 
     fn add_new_primary(&mut self, state: &ClusterState, now: u64) {
-        let planned = state
-            .last_change()
-            .filter(|it| matches!(it.kind, ChangeKind::Switchover | ChangeKind::Restart | ChangeKind::Shutdown));
+        let planned = state.last_change().filter(|it| {
+            matches!(
+                it.kind,
+                ChangeKind::Switchover | ChangeKind::Restart | ChangeKind::Shutdown
+            )
+        });
         let Some(opened) = planned.and_then(|change| change.activation) else {
             return;
         };

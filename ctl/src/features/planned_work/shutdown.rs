@@ -1,0 +1,148 @@
+//! `stop` and `start`: shut PostgreSQL down on every member, and bring it back.
+
+use cluster_core::base::operation::OperationKind;
+use cluster_core::features::planned_work::state::shutdown::Shutdown;
+use cluster_proto::v1;
+use cluster_proto::v1::planned_client::PlannedClient;
+
+use super::args::WholeCluster;
+use crate::client::follow::{Deadline, Progress, follow};
+use crate::client::quorum::best_member;
+use crate::context::Context;
+use crate::exit::{CliError, ExitKind};
+use crate::features::status::wait;
+use crate::output::{Report, confirm};
+use crate::request::requester;
+
+const PLAN: &str = "PostgreSQL is stopped on every member, the primary first. All sessions end, and \
+    nothing starts again, even after a reboot, until `clusterctl start`.";
+
+/// Runs `stop`.
+///
+/// # Errors
+/// The operator declines, the request is refused or times out, or the check of the last WAL fails.
+pub async fn stop(context: &Context, args: &WholeCluster) -> Result<(), CliError> {
+    if args.change.dry_run {
+        let plan = request_stop(context, args, true).await? + PLAN;
+        return write(context, &format!("{plan}\nNothing was changed."));
+    }
+    if context.global.yes {
+        eprint!("{}", request_stop(context, args, false).await?);
+    } else {
+        confirm::require_terminal(false, "stop")?;
+        confirm::prompt(&(request_stop(context, args, true).await? + PLAN))?;
+        request_stop(context, args, false).await?;
+    }
+    let poll = async || progress(&best_member(&context.client).await?.1);
+    let text = follow(Deadline::after(args.timeout), poll, |stage| {
+        format!("the stop has not finished ({stage}); see `clusterctl status`")
+    })
+    .await?;
+    write(context, &text)
+}
+
+/// Returns the warnings, one on each line.
+async fn request_stop(
+    context: &Context,
+    args: &WholeCluster,
+    dry_run: bool,
+) -> Result<String, CliError> {
+    let message = v1::StopClusterRequest {
+        by: requester(args.change.reason.as_deref()),
+        dry_run,
+    };
+    let reply = context
+        .client
+        .change(None, message, PlannedClient::stop_cluster)
+        .await?;
+    let lines = reply.notes.iter().map(|it| format!("warning: {it}\n"));
+    Ok(lines.collect::<Vec<_>>().concat())
+}
+
+fn open_stop(status: &v1::Status) -> Option<&v1::Operation> {
+    let mut open = status.operations.iter().flat_map(|all| &all.open);
+    open.find(|it| it.kind == OperationKind::Stop.as_str())
+}
+
+fn progress(status: &v1::Status) -> Result<Progress<String>, CliError> {
+    let Some(open) = open_stop(status) else {
+        let text = "it is not applied yet, or the cluster was started again";
+        return Ok(Progress::Waiting(text.to_owned()));
+    };
+    match open.stage.as_str() {
+        Shutdown::VERIFIED => Ok(Progress::Done(account(open))),
+        Shutdown::UNVERIFIED => Err(CliError::new(
+            ExitKind::Failed,
+            format!(
+                "the cluster is stopped, but its check failed; {}",
+                open.next_step
+            ),
+        )),
+        stage => Ok(Progress::Stage(stage.replace('-', " the "))),
+    }
+}
+
+fn account(stop: &v1::Operation) -> String {
+    // A standby cluster has no WAL of its own.
+    let wal = if stop.members.is_empty() {
+        String::new()
+    } else {
+        let members = stop.members.join(", ");
+        format!(" The last WAL is on {members}, and none is waiting to be archived.")
+    };
+    format!(
+        "The cluster is stopped.{wal}\nThe hosts can be shut down. Once a majority is up again, run \
+         `clusterctl start`."
+    )
+}
+
+/// Runs `start`.
+///
+/// # Errors
+/// The request is refused or reaches no majority, or no primary accepts writes at the timeout.
+pub async fn start(context: &Context, args: &WholeCluster) -> Result<(), CliError> {
+    let deadline = Deadline::after(args.timeout);
+    let message = v1::StartClusterRequest {
+        by: requester(args.change.reason.as_deref()),
+        dry_run: args.change.dry_run,
+    };
+    if !args.change.dry_run {
+        // The hosts may still be booting.
+        wait::until(context, deadline.remaining(), |status| {
+            let lacks_quorum = status.is_stale() || status.raft_leader().is_none();
+            Vec::from_iter(lacks_quorum.then(|| "a majority of the members".to_owned()))
+        })
+        .await
+        .map_err(|mut error| {
+            error.message += "; the cluster was not started";
+            error
+        })?;
+    }
+    context
+        .client
+        .change(None, message, PlannedClient::start_cluster)
+        .await?;
+    if args.change.dry_run {
+        let text = "Would start PostgreSQL on every reachable member.\nNothing was changed.";
+        return write(context, text);
+    }
+    let status = wait::until(context, deadline.remaining(), |status| {
+        let is_open = status.reign.as_ref().is_some_and(|it| it.is_activated);
+        let serves = status.standby_cluster.is_some() || is_open && status.primary().is_some();
+        let is_started = serves && open_stop(status).is_none();
+        let awaited = "a primary that accepts writes (see `clusterctl status`)";
+        Vec::from_iter((!is_started).then(|| awaited.to_owned()))
+    })
+    .await?;
+    match status.primary() {
+        Some(name) => write(
+            context,
+            &format!("The cluster is running; {name} is the primary."),
+        ),
+        None => write(context, "The standby cluster is starting."),
+    }
+}
+
+fn write(context: &Context, text: &str) -> Result<(), CliError> {
+    context.write(&Report::single("text", text))
+}
