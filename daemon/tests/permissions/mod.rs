@@ -55,6 +55,7 @@ const EXPECTED: &[(&str, &str)] = &[
         "operator",
         "Admin/Ask Admin/Pause Admin/Resume Admin/SetLogLevel Admin/LocalLeave Admin/LocalCollect \
          Planned/Schedule Planned/Unschedule Planned/BeginMaintenance Planned/EndMaintenance \
+         Planned/StopCluster Planned/StartCluster \
          Scrubs/StartScrub POST:/switchover DELETE:/switchover POST:/failover POST:/restart \
          DELETE:/restart POST:/reload POST:/reinitialize",
     ),

@@ -4,4 +4,5 @@ mod member_down;
 pub mod operations;
 pub mod planned;
 pub mod requests;
+mod shutdown;
 pub mod unlogged;

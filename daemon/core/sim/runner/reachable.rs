@@ -314,6 +314,11 @@ pub const UNREACHABLE: &[(Key, &str)] = &[
     (("reason", "drill-skipped", ""), NO_DRILLS),
     (("reason", "drill-aborted", ""), NO_DRILLS),
     (("accepted", "Drill", ""), NO_DRILLS),
+    (("rule", "stop", ""), NEVER_STOPPED),
+    (("reason", "cluster-stopping", ""), NEVER_STOPPED),
+    (("reason", "cluster-stopped", ""), NEVER_STOPPED),
+    (("action", "StopStandby", ""), NEVER_STOPPED),
+    (("accepted", "Shutdown", ""), NEVER_STOPPED),
     (("rule", "upgrade", ""), NO_UPGRADES),
     (("reason", "upgrade-advances", ""), NO_UPGRADES),
     (("reason", "upgrade-waits", ""), NO_UPGRADES),
@@ -343,4 +348,5 @@ const LOGINS_WORK: &str = "logins fail only in the schedules of `impaired.rs`";
 const NEVER_CORRUPT: &str = "pages are damaged only in the schedules of `corruption.rs`";
 const NO_DRILLS: &str = "drills run only in the schedules of `drills.rs`";
 const NO_UPGRADES: &str = "upgrades run only in the schedules of `upgrades.rs`";
+const NEVER_STOPPED: &str = "the cluster is stopped only in the schedules of `shutdown.rs`";
 const NEVER_FULL: &str = "no simulated disk is full; covered by rule tests";

@@ -191,7 +191,19 @@ impl World {
             }
             Action::StopDiverged => self.stop_diverged(node, current_step),
             Action::KeepDiverged => self.keep_diverged(node, current_step),
-            Action::StopForDemotion { epoch } => self.stop_for_demotion(node, *epoch, current_step),
+            Action::StopForDemotion { epoch } => self.stop_after_sending(
+                node,
+                ActionOutcome::StoppedForDemotion(*epoch),
+                current_step,
+            ),
+            Action::StopForRestart { epoch } if self.state_of(node).shutdown.is_some() => self
+                .stop_after_sending(node, ActionOutcome::StoppedForRestart(*epoch), current_step),
+            Action::StopStandby => (current_step == 0).then(|| {
+                self.nodes[node]
+                    .postgres
+                    .begin_stop(self.now + 100 * MS, true);
+                120 * MS
+            }),
             Action::Rewind { from, epoch } => {
                 let from = self.source_index(from)?;
                 if !self.nodes[node].postgres.set_is_empty() {
@@ -807,6 +819,7 @@ pub fn name(action: &Action) -> &'static str {
         Action::Fence { .. } => "Fence",
         Action::Quarantine { .. } => "Quarantine",
         Action::KillForeign => "KillForeign",
+        Action::StopStandby => "StopStandby",
         Action::RestartStandby { .. } => "RestartStandby",
         Action::Reload { .. } => "Reload",
         Action::SavePreviousData { .. } => "SavePreviousData",
@@ -846,6 +859,7 @@ pub const NAMES: &[&str] = &[
     "Fence",
     "Quarantine",
     "KillForeign",
+    "StopStandby",
     "RestartStandby",
     "Reload",
     "SavePreviousData",

@@ -662,6 +662,8 @@ impl World {
         health.scrubs.integrity = self.scrub(node, &observation.postgres);
         health.membership.feature_version =
             Some(cluster_core::cluster::feature_version::FEATURE_VERSION);
+        let stopped = self.state_of(node).stopped_epoch();
+        health.backups.final_archiving = stopped.map(|ended| (ended.epoch, true));
         health.restore.keeps_previous_data =
             self.nodes[node].durable.intact_previous_data().cloned();
         let host = &self.nodes[node];

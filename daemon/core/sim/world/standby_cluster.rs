@@ -4,7 +4,7 @@
 use cluster_core::base::remote_primary;
 use cluster_core::cluster::outcome::ActionOutcome;
 use cluster_core::cluster::view::{ConflictKind, CopyState, Divergence, InsufficientSpace};
-use cluster_core::{Action, Epoch, Lsn, MemberName};
+use cluster_core::{Action, Lsn, MemberName};
 
 use crate::faults::mutant::Mutant;
 use crate::world::World;
@@ -168,9 +168,16 @@ impl World {
     }
 
     /// A fast shutdown ends the sessions, writes a checkpoint, and then lets the walsenders finish.
-    pub fn stop_for_demotion(&mut self, node: usize, epoch: Epoch, step: u8) -> Option<Micros> {
+    pub fn stop_after_sending(
+        &mut self,
+        node: usize,
+        done: ActionOutcome,
+        step: u8,
+    ) -> Option<Micros> {
         let state = self.state_of(node);
-        let is_wanted = state.site.stops_primary() || state.settings.standby_cluster.is_some();
+        let is_wanted = state.site.stops_primary()
+            || state.settings.standby_cluster.is_some()
+            || state.shutdown.is_some();
         let host = &mut self.nodes[node];
         match (step, &mut host.postgres.process, &mut host.postgres.data) {
             (0, ..) => Some(self.random.between(10 * MS, 300 * MS)),
@@ -184,7 +191,7 @@ impl World {
                 Some(duration)
             }
             (_, Process::None, _) => {
-                self.record(node, ActionOutcome::StoppedForDemotion(epoch));
+                self.record(node, done);
                 None
             }
             _ => host.postgres.dies_at.map(|_| 20 * MS),

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
 use cluster_core::RULES;
-use cluster_core::cluster::reason::ALL;
+use cluster_core::cluster::reason::{ALL, Reason};
 
 const HEAD: &str = "\
 # Rules and reasons
@@ -70,4 +70,23 @@ fn decision_rule_names_are_unique() {
     names.sort_unstable();
     names.dedup();
     assert_eq!(names.len(), RULES.len());
+}
+
+#[test]
+fn codes_are_unique() {
+    let codes: std::collections::BTreeSet<_> = ALL.iter().map(|(code, _)| code).collect();
+    assert_eq!(codes.len(), ALL.len());
+}
+
+#[test]
+fn a_reason_displays_its_listed_meaning_and_any_details() {
+    for (reason, details) in [
+        (Reason::AllWell, ""),
+        (Reason::StandbyJoins(Vec::new()), ""),
+        (Reason::Flapping(3), " (3 failovers)"),
+    ] {
+        let listed = ALL.iter().find(|(code, _)| *code == reason.code());
+        let meaning = listed.unwrap().1.trim_end_matches('.');
+        assert_eq!(reason.to_string(), format!("{meaning}{details}"));
+    }
 }

@@ -153,13 +153,11 @@ fn on_all(hosts: &[Machine], act: fn(&Machine) -> Result<()>) -> Result<()> {
 
 /// The writer keeps running, so the primary may have commits that no standby has.
 pub(super) fn shut_down(site: &mut Site, page: &mut Section) -> Result<()> {
-    let leave = page.take("local leave")?;
-    for index in site.standbys_first()? {
-        shell(&site.members[index], &leave)?;
-    }
+    page.run_unchecked(&site.members[0], "clusterctl stop")?;
     page.take("systemctl poweroff")?;
     on_all(&site.members, Machine::shut_down)?;
     on_all(&site.members, Machine::power_on)?;
+    page.run_unchecked(&site.members[0], "clusterctl start")?;
     page.run(&site.members[0], "wait --healthy").map(drop)
 }
 

@@ -10,7 +10,9 @@ use cluster_core::cluster::command::COMMAND_VERSION;
 use cluster_core::cluster::conflicts::Start;
 use cluster_core::features::drills::commands::DrillCommand;
 use cluster_core::features::drills::state::{DrillFault, DrillKind, DrillRequest, DrillRunner};
-use cluster_core::features::planned_work::commands::{MaintenanceSpec, ScheduleSpec};
+use cluster_core::features::planned_work::commands::{
+    MaintenanceSpec, ScheduleSpec, ShutdownCommand,
+};
 use cluster_core::features::planned_work::state::schedule::{DueTime, ScheduledAction};
 use cluster_core::features::quorum_recovery::state::{QuorumRecovery, RaftGeneration};
 use cluster_core::features::restore::state::{RestoreSpec, RestoreTarget, RestoredCopy};
@@ -209,6 +211,7 @@ pub fn command(start: Start, number: u8) -> Option<Command> {
             highest_timeline: TimelineId(2),
             by,
         }),
+        Start::Stop => Command::Shutdown(ShutdownCommand::Stop { by }),
         Start::Unpairing => site(SiteCommand::Unpair { by }),
         Start::CaRotation => SecurityCommand::Tls(TlsCommand::TrustNext {
             authority: authority(number),
@@ -323,6 +326,7 @@ pub fn with_open(idle: &ClusterState, kind: Kind) -> ClusterState {
         Kind::Pause => {
             run(&mut state, Command::Pause { by: String::new() }).expect("it pauses");
         }
+        Kind::Stop => state.shutdown = after(Start::Stop).shutdown,
         Kind::Maintenance => state = started(state, Start::Maintenance),
         Kind::Schedule => state = started(state, Start::Schedule),
     }

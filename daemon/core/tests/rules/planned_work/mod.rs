@@ -5,4 +5,5 @@ mod maintenance;
 mod restart;
 mod rolling;
 mod schedules;
+mod shutdown;
 mod switchover;

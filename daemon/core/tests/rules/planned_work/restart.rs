@@ -21,8 +21,8 @@ use crate::failover::decisions::{Fixture, STARTED, primary, standby};
 const NOW: BootTime = BootTime(Duration::from_secs(100));
 
 /// The local state of member a.
-struct Member {
-    state: ClusterState,
+pub(super) struct Member {
+    pub(super) state: ClusterState,
     durable: DurableState,
     health: Health,
     seal: Option<SealReport>,
@@ -46,7 +46,7 @@ fn held(of_unix_ms: u64, is_held: bool) -> Health {
 }
 
 /// Returns the primary of epoch 1 with a restart requested and a lower value than WAL has recorded.
-fn asked_to_restart() -> Member {
+pub(super) fn asked_to_restart() -> Member {
     let mut state = serving();
     restart(&mut state);
     let durable = DurableState {
@@ -102,13 +102,13 @@ fn continuing(state: &ClusterState, member: &str, ends: [u64; 3]) -> Grant {
     }
 }
 
-fn release(state: &mut ClusterState, why: Cause) {
+pub(super) fn release(state: &mut ClusterState, why: Cause) {
     let (epoch, member) = (state.epoch(), name("a"));
     must_apply(state, Command::Release { epoch, member, why });
 }
 
 /// Returns the member after it has stopped at 0/12C, released its epoch and sealed.
-fn released() -> Member {
+pub(super) fn released() -> Member {
     let mut member = asked_to_restart();
     release(&mut member.state, Cause::Restart);
     member.durable.min_epoch = Epoch(2);
@@ -116,7 +116,7 @@ fn released() -> Member {
     member
 }
 
-fn stopped() -> Stopped {
+pub(super) fn stopped() -> Stopped {
     Stopped {
         clean: true,
         was_in_recovery: false,
@@ -130,7 +130,7 @@ fn stopped() -> Stopped {
 }
 
 /// Returns a sealed standby whose WAL ends at `end`.
-fn sealed(end: u64) -> PostgresStatus {
+pub(super) fn sealed(end: u64) -> PostgresStatus {
     let PostgresStatus::Standby(mut status) = standby(end) else {
         panic!("expected a standby")
     };
@@ -139,7 +139,7 @@ fn sealed(end: u64) -> PostgresStatus {
 }
 
 impl Member {
-    fn acts(&self, postgres: &PostgresStatus) -> Action {
+    pub(super) fn acts(&self, postgres: &PostgresStatus) -> Action {
         self.acts_at(NOW, postgres)
     }
 
@@ -223,7 +223,7 @@ fn leaving_primary_finishes_its_shutdown() {
     assert_eq!(member.acts(&PostgresStatus::Stopping), Action::Idle);
 }
 
-fn crashed() -> PostgresStatus {
+pub(super) fn crashed() -> PostgresStatus {
     PostgresStatus::Stopped(Stopped {
         clean: false,
         restartable: None,
@@ -315,7 +315,7 @@ fn a_timeline_never_gets_a_second_history() {
 }
 
 /// The leader's view after the primary has stopped by itself, and all members have sealed.
-fn after_stop(why: Cause, version: u32) -> Fixture {
+pub(super) fn after_stop(why: Cause, version: u32) -> Fixture {
     let mut fixture = Fixture::new();
     release(&mut fixture.state, why);
     for member in ["a", "b", "c"] {
@@ -329,7 +329,7 @@ fn after_stop(why: Cause, version: u32) -> Fixture {
 }
 
 /// The member of the grant that the leader proposes, and whether it continues its timeline.
-fn granted(fixture: &Fixture) -> Option<(String, bool)> {
+pub(super) fn granted(fixture: &Fixture) -> Option<(String, bool)> {
     let (Verdict::Propose(command, _), _) = fixture.verdict() else {
         return None;
     };

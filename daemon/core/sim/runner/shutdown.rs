@@ -1,0 +1,101 @@
+//! A stop of the whole cluster survives a loss of power, and any majority starts it without loss.
+
+use cluster_core::Command;
+use cluster_core::base::lease::Preset;
+use cluster_core::features::planned_work::commands::ShutdownCommand;
+use cluster_core::features::planned_work::state::shutdown::ShutdownStage;
+
+use crate::faults::mutant::Mutant;
+use crate::faults::{Fault, FaultKind};
+use crate::runner::kinds::Kind;
+use crate::world::network::{MS, SECOND};
+use crate::world::{Setup, World};
+
+/// A healthy cluster that has just been asked to stop, and its primary.
+fn stopping(seed: u64, (databases, witnesses, k): (usize, usize, u32)) -> (World, usize) {
+    let setup = Setup {
+        kind: Kind::SYNC,
+        preset: Preset::Lan,
+        databases,
+        witnesses,
+        k,
+        ..Setup::default()
+    };
+    let mut world = World::new(seed, &setup, Mutant::None);
+    world.must_become_healthy();
+    world.run_until(world.now + 10 * SECOND);
+    world.trace = Some(Vec::new());
+    let primary = world.open_primary().expect("a primary");
+    let by = "operator".to_owned();
+    let is_sent = world.operator(Command::Shutdown(ShutdownCommand::Stop { by }));
+    require(&world, is_sent, "the stop is proposed");
+    (world, primary)
+}
+
+fn require(world: &World, holds: bool, what: &str) {
+    assert!(
+        holds && world.violations.is_empty(),
+        "expected that {what}; {:?}\n{}",
+        world.violations,
+        world.trace.as_deref().unwrap_or_default().join("\n")
+    );
+}
+
+fn require_stopped(world: &mut World) {
+    world.run_until(world.now + 45 * SECOND);
+    let stage = world.log.newest().shutdown.as_ref().map(|it| it.stage);
+    let runs = world.nodes.iter().any(|it| it.postgres.runs());
+    let is_stopped = stage == Some(ShutdownStage::Stopped) && !runs;
+    require(world, is_stopped, "the cluster is stopped");
+}
+
+fn lose_host(world: &mut World, node: usize) {
+    world.inject_fault(&Fault {
+        kind: FaultKind::HostLost(node),
+        lasts: None,
+    });
+}
+
+/// Starts the cluster, and then the hosts that are still down. The world checks every acknowledged commit.
+fn require_start(world: &mut World) {
+    let by = "operator".to_owned();
+    world.operator(Command::Shutdown(ShutdownCommand::Start { by }));
+    // This includes the wait for a former primary with unlogged tables.
+    world.run_until(world.now + 80 * SECOND);
+    require(world, world.open_primary().is_some(), "a primary is open");
+    (0..world.nodes.len()).for_each(|node| world.start_host(node));
+    world.must_become_healthy();
+    require(world, true, "the cluster is healthy");
+}
+
+#[test]
+fn any_majority_starts_a_stopped_cluster_without_loss() {
+    for shape in [(3, 0, 1), (2, 1, 1), (5, 0, 2)] {
+        let count = shape.0 + shape.1;
+        for (seed, first) in (1..).zip(0..count) {
+            let (mut world, _) = stopping(seed, shape);
+            require_stopped(&mut world);
+            let shutdown = world.log.newest().shutdown.as_ref();
+            let is_verified = shutdown.is_some_and(|it| it.problem.is_none());
+            require(&world, is_verified, "the stop is verified");
+            (0..count).for_each(|node| lose_host(&mut world, node));
+            world.run_until(world.now + 5 * SECOND);
+            (0..=count / 2).for_each(|offset| world.start_host((first + offset) % count));
+            require_stopped(&mut world);
+            require_start(&mut world);
+            let failure = world.log.newest().last_unplanned_change();
+            require(&world, failure.is_none(), "no failover is recorded");
+        }
+    }
+}
+
+#[test]
+fn a_stop_completes_although_a_host_is_lost_half_way() {
+    for seed in 1..=24 {
+        let (mut world, primary) = stopping(seed, (3, 0, 1));
+        world.run_until(world.now + SECOND / 4 + seed / 2 * 80 * MS);
+        lose_host(&mut world, (primary + seed as usize % 2) % 3);
+        require_stopped(&mut world);
+        require_start(&mut world);
+    }
+}
