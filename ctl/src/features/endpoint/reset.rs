@@ -3,6 +3,9 @@
 //! A client that awaits a reply sends nothing, so it would never learn that its server is gone. It
 //! does answer a segment with a wrong sequence number, and the new holder's kernel answers that with a
 //! valid reset. A connection that the new holder knows is not affected.
+//!
+//! Linux translates the address of a plain ACK only if its numbers are not ahead of the connection's,
+//! which is one case in four. It does not check those of a SYN-ACK, so each client is sent both.
 
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
@@ -60,14 +63,20 @@ pub(super) fn provoke(server: SocketAddr, clients: &[SocketAddr]) -> io::Result<
         }
     };
     send_in_rounds(&DELAYS_MS, clients, |client| {
-        sendmsg(
-            raw.as_raw_fd(),
-            &[IoSlice::new(&segment(server, client)?)],
-            &[source],
-            MsgFlags::empty(),
-            Some(&SockaddrStorage::from(SocketAddr::new(client.ip(), 0))),
-        )?;
-        Ok(())
+        let to = SockaddrStorage::from(SocketAddr::new(client.ip(), 0));
+        let send = |is_syn| -> io::Result<()> {
+            sendmsg(
+                raw.as_raw_fd(),
+                &[IoSlice::new(&segment(server, client, is_syn)?)],
+                &[source],
+                MsgFlags::empty(),
+                Some(&to),
+            )?;
+            Ok(())
+        };
+        // A firewall, also this host's, may drop a SYN-ACK and pass the ACK.
+        let (syn_ack, ack) = (send(true), send(false));
+        syn_ack.or(ack)
     })
 }
 
@@ -94,10 +103,11 @@ fn send_in_rounds(
     })
 }
 
-/// An empty TCP segment whose sequence numbers are zero.
-fn segment(from: SocketAddr, to: SocketAddr) -> io::Result<Vec<u8>> {
+/// An empty ACK or SYN-ACK whose sequence numbers are zero.
+fn segment(from: SocketAddr, to: SocketAddr, is_syn: bool) -> io::Result<Vec<u8>> {
     let mut header = TcpHeader::new(from.port(), to.port(), 0, WINDOW);
     header.ack = true;
+    header.syn = is_syn;
     let checksum = match (from.ip(), to.ip()) {
         (IpAddr::V4(from), IpAddr::V4(to)) => {
             header.calc_checksum_ipv4_raw(from.octets(), to.octets(), &[])
@@ -139,20 +149,28 @@ mod tests {
     }
 
     #[test]
-    fn a_segment_is_a_bare_ack_with_the_checksum_of_its_addresses() {
-        for (from, to, expected) in [
+    fn a_segment_is_a_bare_ack_or_syn_ack_with_the_checksum_of_its_addresses() {
+        for (from, to, is_syn, expected) in [
             (
                 "192.0.2.1:5432",
                 "192.0.2.2:40000",
+                false,
                 "15389c4000000000000000005010040076580000",
+            ),
+            (
+                "192.0.2.1:5432",
+                "192.0.2.2:40000",
+                true,
+                "15389c4000000000000000005012040076560000",
             ),
             (
                 "[2001:db8::1]:5432",
                 "[2001:db8::2]:40000",
+                false,
                 "15389c400000000000000000501004009ee70000",
             ),
         ] {
-            let bytes = segment(from.parse().unwrap(), to.parse().unwrap()).unwrap();
+            let bytes = segment(from.parse().unwrap(), to.parse().unwrap(), is_syn).unwrap();
             assert_eq!(hex::encode(bytes), expected);
         }
     }

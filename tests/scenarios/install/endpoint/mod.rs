@@ -13,6 +13,7 @@ mod returning;
 mod server_logins;
 mod sessions;
 mod sites;
+mod translated;
 
 use anyhow::{Context as _, Result, ensure};
 use cluster_tests::applications::{Applications, Mark, Target, trust};
