@@ -1091,6 +1091,32 @@ async fn copy_that_is_behind_its_original_is_not_taken_for_a_rollback() {
     start_a_copy(3).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn copy_that_nobody_reaches_is_no_member_while_the_original_is_off() {
+    let (mut group, mut other) = (Group::formed(3).await, Group::of(3).await);
+    group.expect_current_addresses().await;
+    // The first member and the copy would be a quorum.
+    group.stop(1).await;
+    group.stop(2).await;
+    copy(&group.hosts[2].folder, &other.hosts[2].folder);
+    let mut list = group.list();
+    list[2].address = other.hosts[1].address.to_string();
+    other.launch_with(2, list).await;
+    other.started(2).await;
+    let elected = timeout(Duration::from_secs(5), other.leader_among(&[2])).await;
+    assert!(elected.is_err(), "the copy has become the leader");
+
+    for index in [1, 2] {
+        group.launch(index).await;
+        group.started(index).await;
+    }
+    wait_until("the copy stops", || {
+        other.store(2).failure().ok_or("running")
+    })
+    .await;
+    group.expect_current_addresses().await;
+}
+
 /// Starts a copy of the third member, after the original has taken part in so many `commits`.
 async fn start_a_copy(commits: usize) {
     let (mut group, mut other) = (Group::formed(3).await, Group::of(3).await);

@@ -2,8 +2,6 @@
 //! has heard about other addresses. [`super::locator`] maintains it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::ErrorKind;
-use std::net::UdpSocket;
 use std::time::Duration;
 
 use cluster_core::base::address::Address;
@@ -12,6 +10,7 @@ use tokio::time::Instant;
 
 use crate::raft::membership::ListedMember;
 use crate::raft::types::PeerNode;
+use crate::sys::hardware;
 
 /// More hints than the nodes of any group have about each other.
 const MAX_HINTS: usize = 256;
@@ -39,14 +38,9 @@ struct Known {
     hinted: BTreeSet<u64>,
     /// Nodes that have found no other process with this one's node id.
     cleared_by: BTreeSet<u64>,
+    /// Whether another node has dialed this member and reached this process.
+    is_reached: bool,
     problems: Vec<String>,
-}
-
-/// Whether `address` is an IP address that this host does not have. It may still lead here through NAT.
-pub fn is_elsewhere(address: &str) -> bool {
-    let ip = address.parse::<Address>().ok().and_then(|it| it.ip());
-    let bound = ip.map(|ip| UdpSocket::bind((ip, 0)));
-    matches!(bound, Some(Err(error)) if error.kind() == ErrorKind::AddrNotAvailable)
 }
 
 impl Locations {
@@ -57,9 +51,12 @@ impl Locations {
         stored: Option<&PeerNode>,
     ) -> Locations {
         let has_moved = stored.is_some_and(|stored| stored.address != own_address);
+        // A name, or an address behind NAT, may lead to another host.
+        let ip = own_address.parse::<Address>().ok().and_then(|it| it.ip());
+        let is_here = ip.is_some_and(hardware::has_address);
         Locations {
             listed,
-            may_be_copy: has_moved || stored.is_some() && is_elsewhere(&own_address),
+            may_be_copy: has_moved || stored.is_some() && !is_here,
             moved_at: has_moved.then(Instant::now),
             own_address,
             known: Mutex::default(),
@@ -69,6 +66,11 @@ impl Locations {
     /// Whether this process has a new address, to which connections may still be changing.
     pub fn has_just_moved(&self) -> bool {
         self.moved_at.is_some_and(|at| at.elapsed() < SETTLING_TIME)
+    }
+
+    /// Whether this process has a new address, at which no other node has called it.
+    pub fn is_unfound(&self) -> bool {
+        self.moved_at.is_some() && !self.known.lock().is_reached
     }
 
     /// This member's address in its config file.
@@ -122,12 +124,22 @@ impl Locations {
         self.known.lock().hinted.remove(&id)
     }
 
-    /// Records that node `id` reaches no other process with this one's node id.
-    pub fn set_cleared_by(&self, id: u64) {
-        self.known.lock().cleared_by.insert(id);
+    /// Records that another node has dialed this member and reached this process.
+    pub fn set_reached(&self) {
+        self.known.lock().is_reached = true;
     }
 
-    /// Whether [`Locations::set_cleared_by`] has been called for node `id`.
+    /// Records that node `id` reaches no other process with this one's node id. That also holds for
+    /// a copy whose original is off, so it clears a possible copy only once the member's address is
+    /// known to lead to it. A node that does not know the member yet cannot dial it.
+    pub fn set_unopposed(&self, id: u64, knows_member: bool) {
+        let mut known = self.known.lock();
+        if !self.may_be_copy || known.is_reached || !knows_member {
+            known.cleared_by.insert(id);
+        }
+    }
+
+    /// Whether [`Locations::set_unopposed`] has cleared this process for node `id`.
     pub fn is_cleared_by(&self, id: u64) -> bool {
         self.known.lock().cleared_by.contains(&id)
     }

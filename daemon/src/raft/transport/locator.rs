@@ -6,7 +6,8 @@
 //! address in the Raft membership. That is safe because every message names its recipient's id.
 //!
 //! A copy of a member has the same id. Each process therefore asks every peer whether that peer
-//! still reaches another one, and stops if so.
+//! still reaches another one, and stops if so. While the original is off, a copy stays silent, because
+//! no peer reaches it at the address that it announces.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -62,8 +63,10 @@ impl Locator {
         let mut found_at: BTreeMap<u64, Instant> = BTreeMap::new();
         let locations = &self.links.locations;
         loop {
-            found_at
-                .retain(|id, at| !locations.take_hinted(*id) && at.elapsed() < RECHECK_INTERVAL);
+            found_at.retain(|id, at| {
+                let is_usable = *id == self.links.identity.node_id || locations.may_call(*id);
+                !locations.take_hinted(*id) && is_usable && at.elapsed() < RECHECK_INTERVAL
+            });
             let nodes = self.nodes();
             let due = nodes.iter().filter(|(id, _)| !found_at.contains_key(id));
             let searches = due.map(async |(id, node)| (*id, Box::pin(self.find(*id, node)).await));
@@ -186,8 +189,8 @@ impl Locator {
             Answer::Node(reply) if id == own && reply.nonce != self.nonce() => {
                 self.stop_as_copy(address)
             }
-            Answer::Node(_) => {
-                locations.set_cleared_by(id);
+            Answer::Node(reply) => {
+                locations.set_unopposed(id, reply.addresses.iter().any(|it| it.node == own));
                 answer
             }
             Answer::Other(_) | Answer::Nobody => answer,
@@ -268,6 +271,9 @@ impl Locator {
                 .links
                 .check_own_mark(from, request.seen.unwrap_or_default().into());
             checked.map_err(|error| Refusal::Failed(error.to_string()))?;
+            if from != own {
+                self.links.locations.set_reached();
+            }
             if request.needs_clearance
                 && let Some(node) = self.nodes().remove(&from)
             {

@@ -5,4 +5,5 @@ pub mod apply;
 pub mod health;
 pub mod leader;
 pub mod operations;
+pub mod own_address;
 pub mod reachability;
