@@ -12,6 +12,7 @@ use clusterd::config::loaded::FixedValues;
 use clusterd::config::{self, Config};
 use clusterd::features::adoption::{self, Mode};
 use clusterd::features::security::certificates::checks::Review;
+use clusterd::runtime::own_address::OwnAddress;
 use clusterd::runtime::signals::{self, ReloadRequests};
 use clusterd::runtime::{self, forget, guard_unit, pid1, startup};
 use clusterd::sys::reexec::{Reexec, is_reexecuted};
@@ -134,7 +135,17 @@ fn main() -> ExitCode {
         Ok(requests) => requests,
         Err(error) => return exit_code(Err(error)),
     };
-    let config = match Config::load(&flags.config, &environment) {
+    let mut own_address = OwnAddress::default();
+    let mut loaded = Config::load(&flags.config, &environment);
+    if let Ok(config) = &loaded
+        && flags.runs_daemon()
+    {
+        own_address = OwnAddress::follow(config, &flags.config);
+    }
+    if own_address.needs_reload() {
+        loaded = Config::load(&flags.config, &environment);
+    }
+    let config = match loaded {
         Ok(config) => config,
         Err(error) => {
             telemetry::print_error(error_chain(&error));
@@ -157,7 +168,8 @@ fn main() -> ExitCode {
     }
     let result = match requests {
         Some(requests) => {
-            serve(config, &flags.config, flags.takeover_request(), requests).map(|()| true)
+            let takeover = flags.takeover_request();
+            serve(config, &flags.config, takeover, requests, own_address).map(|()| true)
         }
         None => as_postgres_user(&config, adoption::dry_run(&config, flags.assume_prepared)),
     };
@@ -291,6 +303,7 @@ fn serve(
     path: &Path,
     takeover_request: TakeoverRequest,
     requests: ReloadRequests,
+    own_address: OwnAddress,
 ) -> anyhow::Result<()> {
     clusterd_guard::sys::release_large_allocations();
     clusterd_guard::sys::share_one_arena();
@@ -341,6 +354,7 @@ fn serve(
             take_over,
             reexec,
             loaded,
+            own_address,
         };
         Box::pin(runtime::run(inputs, requests, io_runtime)).await
     });

@@ -23,6 +23,7 @@ use crate::raft::Reserve;
 use crate::reconcile::durable::DurableRecord;
 use crate::reconcile::local_status::LocalStatus;
 use crate::runtime::deferred::DeferredBackend;
+use crate::runtime::own_address::OwnAddress;
 use crate::runtime::startup::Prepared;
 use crate::sys::reexec::Reexec;
 use crate::sys::secret::ClusterSecret;
@@ -53,6 +54,7 @@ pub(super) struct Components<'a> {
     pub(super) coordinator: Coordinator,
     pub(super) reexec: Reexec,
     pub(super) reserve: Reserve,
+    pub(super) own_address: OwnAddress,
 }
 
 impl<'a> Components<'a> {
@@ -142,6 +144,7 @@ impl<'a> Components<'a> {
             poolers,
             coordinator: Coordinator::default(),
             reexec: inputs.reexec,
+            own_address: inputs.own_address,
             reserve,
         })
     }

@@ -187,7 +187,7 @@ pub(super) fn start_loops(
     ));
     subsystems.start_job_store();
     subsystems.start_archive_check();
-    subsystems.start_readiness_checks(components.reserve);
+    subsystems.start_readiness_checks(components.reserve, components.own_address);
     subsystems.start_notifications();
     subsystems.start_postgres_tasks(&hold, components.backups.clone());
     subsystems.start_handoff_steps(components.backups.clone());

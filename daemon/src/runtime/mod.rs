@@ -16,6 +16,7 @@ mod hold;
 mod host;
 mod listeners;
 mod loops;
+pub mod own_address;
 pub mod pid1;
 mod publisher;
 mod quorum_recovery;
@@ -60,6 +61,8 @@ pub struct Inputs {
     pub reexec: Reexec,
     /// Stored once the daemon listens and can be reloaded again.
     pub loaded: LoadRecord,
+    /// What startup has found out about this host's address.
+    pub own_address: own_address::OwnAddress,
 }
 
 /// Runs this member until it is signalled to stop. With `take_over`, the control loops start only

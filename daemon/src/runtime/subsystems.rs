@@ -14,6 +14,7 @@ use tokio::sync::watch;
 
 use super::from_config::followed_programs;
 use super::hold::run_when_released;
+use super::own_address::OwnAddress;
 use super::publisher::StatusPublisher;
 use crate::api::handle::ClusterHandle;
 use crate::config::{Config, GuardStarter};
@@ -86,8 +87,8 @@ impl Subsystems<'_> {
             .spawn(jobs.open(&self.config.state_dir, status));
     }
 
-    /// Starts the checks of the state volume, of Raft and of the links to the other members.
-    pub(super) fn start_readiness_checks(&self, reserve: Reserve) {
+    /// Starts the checks of the state volume, of Raft, of the address and of the links to the others.
+    pub(super) fn start_readiness_checks(&self, reserve: Reserve, own_address: OwnAddress) {
         self.io_runtime.spawn(auxiliary(
             "state volume",
             (
@@ -103,6 +104,11 @@ impl Subsystems<'_> {
             "Raft checks",
             (self.store.clone(), Arc::clone(&self.findings)),
             |(store, findings)| readiness::watch_raft(store, findings),
+        ));
+        tokio::spawn(auxiliary(
+            "own address",
+            (own_address, self.store.clone(), Arc::clone(&self.findings)),
+            |(own_address, store, findings)| own_address.watch(store, findings),
         ));
         self.io_runtime.spawn(auxiliary(
             "member links",

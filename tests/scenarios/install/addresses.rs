@@ -1,4 +1,4 @@
-//! Hosts from `init` and `join` change their addresses: one, then all, and then two swap.
+//! Hosts from `init` and `join` change their addresses: one at a time, then all, and then two swap.
 
 use anyhow::{Result, ensure};
 use cluster_tests::debian::admin::{self, ctl, install_package, psql};
@@ -29,15 +29,32 @@ fn hosts_keep_their_cluster_when_one_or_all_change_address() -> Result<()> {
     )?;
     expect_service(&hosts, "10.77.0.100", 1)?;
 
-    // The others need no command.
+    // A running standby needs no command.
     let standby = 1 - Status::read(db1)?.primary(&NAMES)?;
     hosts[standby].set_address("10.77.0.50")?;
-    ctl(
-        &hosts[standby],
-        &format!("local move {}=10.77.0.50", NAMES[standby]),
-    )?;
     expect_service(&hosts, "10.77.0.100", 2)?;
     assert_eq!(Status::read(&hosts[2])?.primary(&NAMES)?, 1 - standby);
+
+    // Nor does the primary, when it boots with another address.
+    hosts[1 - standby].power_off()?;
+    hosts[1 - standby].set_address("10.77.0.51")?;
+    hosts[1 - standby].power_on()?;
+    expect_service(&hosts, "10.77.0.100", 2)?;
+
+    // A host that has another machine ID as well may be a copy, whose original is off.
+    let standby = 1 - Status::read(&hosts[2])?.primary(&NAMES)?;
+    let (name, copy) = (NAMES[standby], &mut hosts[standby]);
+    copy.shut_down()?;
+    std::fs::write(copy.root().join("etc/machine-id"), "5".repeat(32))?;
+    copy.set_address("10.77.0.52")?;
+    copy.power_on()?;
+    wait_until("the log names the cause", WAIT_TIMEOUT, || {
+        let found = copy.sh("journalctl -b -u clusterd | grep 'may be a copy'");
+        found.map_err(|error| format!("{error:#}"))
+    })?;
+    copy.sh("! grep -r 10.77.0.52 /etc/clusterd")?;
+    ctl(copy, &format!("local move {name}=10.77.0.52"))?;
+    expect_service(&hosts, "10.77.0.100", 2)?;
 
     for (host, address) in hosts
         .iter_mut()
@@ -49,7 +66,8 @@ fn hosts_keep_their_cluster_when_one_or_all_change_address() -> Result<()> {
     hosts.iter().try_for_each(Machine::power_on)?;
     wait_until("status names the cause", WAIT_TIMEOUT, || {
         let status = Status::read(&hosts[0]).map_err(|error| format!("{error:#}"))?;
-        let is_named = status.has_problem("address-changed");
+        let remedies = status.remedies("address-changed");
+        let is_named = remedies.iter().any(|it| it.contains("local move"));
         is_named.then_some(()).ok_or_else(|| status.to_string())
     })?;
     let command = "local move db1=10.77.1.1 db2=10.77.1.2 vote=10.77.1.3";

@@ -10,16 +10,15 @@ use cluster_core::base::check::{CheckResult, lease_survives};
 use cluster_core::base::finding::Code;
 use cluster_core::base::lease::Preset;
 
-use crate::raft::{AddressChange, ClusterStore, Reserve};
+use crate::raft::{ClusterStore, Reserve};
 use crate::reconcile::background::Findings;
 use crate::sys::timers::interval;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// A volume that takes longer to sync one small file is reported as hanging.
 const WRITE_LIMIT: Duration = Duration::from_secs(5);
-/// The leader must learn of a standby's move before it blames the primary for the silence.
-const ADDRESS_INTERVAL: Duration = Duration::from_millis(500);
-const MOVE_REMEDY: &str = "on each host that has a new address, run `clusterctl local move NAME=HOST...` with all \
+/// The remedy for an address that has changed.
+pub(crate) const MOVE_REMEDY: &str = "on each host that has a new address, run `clusterctl local move NAME=HOST...` with all \
                            new addresses";
 
 /// Checks the volume of `state_dir` and maintains its reserve, until the runtime ends.
@@ -82,17 +81,13 @@ fn failure(state_dir: &Path, error: &io::Error) -> CheckResult {
     )
 }
 
-/// Maintains the checks `inbound-calls` and `raft-timers`, and those of addresses. A member that the
+/// Maintains the checks `inbound-calls`, `outdated-address` and `raft-timers`. A member that the
 /// leader cannot call still sends reports, so it would otherwise look healthy.
 pub async fn watch_raft(store: ClusterStore, findings: Arc<Findings>) {
     findings.require_check(Code::InboundCalls, CHECK_INTERVAL);
     let (mut role, mut applied) = (store.role(), store.watch());
-    let mut tick = interval(ADDRESS_INTERVAL);
+    let mut tick = interval(CHECK_INTERVAL);
     loop {
-        findings.set_check(
-            Code::AddressChanged,
-            store.address_change().map(address_changed),
-        );
         let is_unreachable = role.borrow_and_update().is_unreachable;
         findings.set_check(Code::InboundCalls, Some(inbound_calls(is_unreachable)));
         let outdated = store.outdated_addresses();
@@ -110,19 +105,6 @@ pub async fn watch_raft(store: ClusterStore, findings: Arc<Findings>) {
         if changed.is_err() {
             return;
         }
-    }
-}
-
-fn address_changed(change: AddressChange) -> CheckResult {
-    match change {
-        AddressChange::NotConfigured(address) => CheckResult::failed(
-            format!("the others dial {address}, but this host does not have that address"),
-            MOVE_REMEDY,
-        ),
-        AddressChange::Recent(address) => CheckResult::failed(
-            format!("connections are changing to {address}"),
-            "wait a few seconds",
-        ),
     }
 }
 

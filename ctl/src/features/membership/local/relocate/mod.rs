@@ -1,5 +1,6 @@
 //! `local move`: gives this host's configuration the members' new addresses, and reloads the daemon,
-//! which finds the others there and announces its own. No step needs a quorum.
+//! which finds the others there and announces its own. No step needs a quorum. A starting
+//! daemon runs this command itself if its host has a new address.
 
 mod edit;
 mod plan;
@@ -10,6 +11,7 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
 
+use cluster_core::base::address::Address;
 use cluster_host::config_files;
 use cluster_proto::v1;
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
@@ -128,7 +130,10 @@ fn prepare(
                 }
             }
         }
-        warn_about_access(config, settings, old.host(), new);
+        // The daemon may have changed the files already.
+        let recorded = current.iter().find(|it| it.name == name);
+        let left = recorded.and_then(|it| it.peer.parse::<Address>().ok());
+        warn_about_access(config, settings, left.as_ref().unwrap_or(&old).host(), new);
     }
     // Users who cannot read the state directory depend on the list in a generated client file.
     let client_file = path.with_file_name("clusterctl.toml");
