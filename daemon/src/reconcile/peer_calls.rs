@@ -225,6 +225,7 @@ fn may_forward(from: &MemberName, command: &Command) -> bool {
         | Command::SettleLease
         | Command::BeginBackup { .. }
         | Command::BeginGeneration { .. }
+        | Command::RecordPresence(_)
         | Command::RecordOutage { .. }
         | Command::ReportBypass(_)
         | Command::RecordCorruption { .. }

@@ -82,7 +82,7 @@ pub(super) fn initial_report(config: &Config, durable: &DurableRecord) -> Member
         health: cluster_core::Health {
             membership: MembershipHealth {
                 feature_version: Some(FEATURE_VERSION),
-                is_leaving: false,
+                ..MembershipHealth::default()
             },
             ..Default::default()
         },

@@ -278,6 +278,7 @@ impl Subsystems<'_> {
                 me: self.config.name.clone(),
                 node: self.node(),
                 daemon_start: self.daemon_start.clone(),
+                boot_id: clusterd_guard::clock::boot_id().ok(),
                 addresses: self.config.advertise.clone(),
                 tags: self.config.tags.clone(),
                 is_witness: self.config.kind == MemberKind::Witness,

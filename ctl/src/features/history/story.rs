@@ -15,8 +15,9 @@ use crate::units::{format_estimate, format_timestamp};
 const SUCCESSES_SHOWN: usize = 3;
 const ROUTINE: [&str; 3] = ["backup-completed", "verify-completed", "prune-completed"];
 /// The rows that are marked, besides those of failed operations.
-const TROUBLE: [&str; 7] = [
+const TROUBLE: [&str; 8] = [
     "primary-lost",
+    "member-lost",
     "data-at-risk",
     "sync-lost",
     "members-missing",

@@ -236,6 +236,10 @@ pub const UNREACHABLE: &[(Key, &str)] = &[
     (("accepted", "RecordCorruption", ""), NEVER_CORRUPT),
     (("accepted", "ClearCorruption", ""), NEVER_CORRUPT),
     (
+        ("accepted", "RecordPresence", ""),
+        "only the daemon records it, and no rule reads it; covered by rule tests and a scenario",
+    ),
+    (
         ("accepted", "RecordOutage", ""),
         "only the daemon measures outages; covered by a scenario",
     ),

@@ -16,7 +16,9 @@ use crate::features::planned_work::state::Pause;
 use crate::features::replication::apply::{sync_bypass, sync_quorum};
 use crate::features::restore::apply::origin;
 use crate::features::sites::{self, standby_cluster};
-use crate::features::{backups, drills, failover, restore, scrubs, security, settings, snapshots};
+use crate::features::{
+    backups, drills, failover, history, restore, scrubs, security, settings, snapshots,
+};
 
 /// Applies one committed command at log index `index`.
 ///
@@ -230,6 +232,7 @@ fn dispatch(
         Command::RecordUnloggedReset { epoch, member } => {
             failover::apply::record_unlogged_reset(state, at, *epoch, member)
         }
+        Command::RecordPresence(command) => history::apply::apply(state, at, command),
         Command::RecordOutage { epoch, outage_ms } => {
             Ok(failover::apply::record_outage(state, *epoch, *outage_ms))
         }

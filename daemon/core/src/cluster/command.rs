@@ -15,6 +15,7 @@ use crate::features::backups::state::run::{BackupOutcome, RunKind};
 use crate::features::drills::commands::DrillCommand;
 use crate::features::failover::commands::Grant;
 use crate::features::failover::state::{FastForward, MissingMembers};
+use crate::features::history::commands::PresenceCommand;
 use crate::features::planned_work::commands::{MaintenanceSpec, ScheduleSpec};
 use crate::features::planned_work::state::request::{RequestKind, RequestOutcome, Step};
 use crate::features::planned_work::state::schedule::ScheduleSlot;
@@ -162,8 +163,7 @@ pub enum Command {
         /// The quorum to withdraw.
         rule: SyncQuorumId,
     },
-    /// Changes the synchronous replication settings. The leader then adjusts the sync quorum step
-    /// by step.
+    /// Changes the synchronous replication settings. The leader then adjusts the sync quorum step by step.
     SetDurability(Box<Durability>),
     /// Changes settings atomically.
     ChangeSettings {
@@ -372,8 +372,7 @@ pub enum Command {
         /// A description of the reason.
         why: String,
     },
-    /// Resets the timeline ledger to the timeline of the remote cluster or of the initial data
-    /// directory.
+    /// Resets the timeline ledger to the timeline of the remote cluster or of the initial data directory.
     #[serde(rename = "BeginOn")]
     SetFirstTimeline {
         /// The timeline that the members are on.
@@ -397,8 +396,7 @@ pub enum Command {
         /// The settings to start with.
         settings: Box<Settings>,
     },
-    /// Starts an in-place point-in-time recovery of the cluster. One member begins to restore a
-    /// copy.
+    /// Starts an in-place point-in-time recovery of the cluster. One member begins to restore a copy.
     BeginRestore {
         /// The id chosen by the client.
         id: RequestId,
@@ -459,6 +457,8 @@ pub enum Command {
         /// The member.
         member: MemberName,
     },
+    /// Records the loss, the return or the reboot of a member.
+    RecordPresence(Box<PresenceCommand>),
     /// Adds the measured outage to the history entry of an activation.
     RecordOutage {
         /// The activated epoch.

@@ -23,6 +23,9 @@ pub const PLAIN_DEFAULTS: u32 = 17;
 /// From this version on, events store their facts as typed values.
 pub const TYPED_EVENTS: u32 = 17;
 
+/// From this version on, the history records the losses, returns and reboots of members.
+pub const MEMBER_PRESENCE: u32 = 17;
+
 impl ClusterState {
     /// Whether every member reads the typed values in events and in the commands that cause them.
     pub fn has_typed_events(&self) -> bool {
@@ -58,6 +61,7 @@ impl Command {
             {
                 TYPED_EVENTS
             }
+            Command::RecordPresence(_) => MEMBER_PRESENCE,
             Command::RecordUnloggedReset { .. } => PLAIN_DEFAULTS,
             Command::ChangeSettings { change, .. } => {
                 let of_pool_mode = names_pool_mode(change).then_some(PLAIN_DEFAULTS);

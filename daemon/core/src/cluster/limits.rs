@@ -181,6 +181,7 @@ fn texts(command: &mut Command) -> Vec<&mut String> {
         | Command::RestoreCopied { .. }
         | Command::BeginGeneration { .. }
         | Command::ClearCorruption { .. }
+        | Command::RecordPresence(_)
         | Command::RecordOutage { .. }
         | Command::RecordUnloggedReset { .. }
         | Command::Security(_) => Vec::new(),

@@ -16,6 +16,7 @@ use crate::features::backups::state::run::BackupRun;
 use crate::features::drills::state::Drills;
 use crate::features::failover::state::{FastForward, MissingMembers};
 use crate::features::history::entry::{EventKind, HistoryEntry};
+use crate::features::history::state::Presence;
 use crate::features::planned_work::state::Pause;
 use crate::features::planned_work::state::maintenance::Maintenance;
 use crate::features::planned_work::state::request::Request;
@@ -96,6 +97,9 @@ pub struct ClusterState {
     pub last_primary: Option<MemberName>,
     /// Recent events, oldest first.
     pub history: Vec<HistoryEntry>,
+    /// What the history last said about each member. Read it with [`Self::presence_of`].
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub presence: BTreeMap<MemberName, Presence>,
     /// Snapshots, by id.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub snapshots: BTreeMap<SnapshotId, Snapshot>,
@@ -205,6 +209,12 @@ impl ClusterState {
     pub fn granted_since(&self, index: u64) -> bool {
         let mut newest = self.history.iter().rev();
         newest.any(|entry| entry.index > index && entry.what == EventKind::Granted)
+    }
+
+    /// The recorded presence of a member, unless it is that of a predecessor with the same name.
+    pub fn presence_of(&self, name: &MemberName) -> Option<&Presence> {
+        let node = self.members.get(name)?.node;
+        self.presence.get(name).filter(|it| it.node == node)
     }
 
     /// The members that run PostgreSQL.

@@ -11,6 +11,7 @@ mod keywords;
 mod membership;
 mod operations;
 mod planned_work;
+mod presence;
 mod progress;
 mod quorum_recovery;
 mod replication;

@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cluster_core::cluster::leader::summarize;
+use cluster_core::features::history::leader::presence_change;
 use cluster_core::{
-    ClusterState, ClusterView, MemberName, NodeId, ReceivedReport, RuleVerdict, decide_cluster,
+    ClusterState, ClusterView, Command, MemberName, NodeId, ReceivedReport, RuleVerdict,
+    decide_cluster,
 };
 use cluster_host::clock::now_unix_ms;
 
@@ -19,15 +21,15 @@ impl LeaderLoop {
         self.with_view(memory, state, &reports, decide_cluster)
     }
 
-    /// Returns the verdict to act on and the verdict to report.
+    /// Returns the verdict to act on, the verdict to report, and what the history lacks about a member.
     pub(super) fn decide_and_summarize(
         &self,
         memory: &mut LoopState,
         state: &Arc<ClusterState>,
-    ) -> (RuleVerdict, RuleVerdict) {
+    ) -> (RuleVerdict, RuleVerdict, Option<Command>) {
         let reports = self.backend.reports.with_ages();
         self.with_view(memory, state, &reports, |view| {
-            (decide_cluster(view), summarize(view))
+            (decide_cluster(view), summarize(view), presence_change(view))
         })
     }
 

@@ -86,6 +86,7 @@ impl MemberLoop {
             endpoint.is_ready &= !tasks::is_down(Code::Endpoint.name());
         }
         health.membership.feature_version = Some(FEATURE_VERSION);
+        health.membership.boot_id.clone_from(&self.identity.boot_id);
         health.failover.raft_election_ms = Some(millis(self.store.timers().election()));
         health.restore.keeps_previous_data = durable.intact_previous_data().cloned();
         health.endpoint.poolers = self

@@ -116,6 +116,12 @@ pub enum EventKind {
     MemberRemoved,
     Replace,
     Replaced,
+    /// A member has stopped reporting to the Raft leader.
+    MemberLost,
+    /// A lost member reports again, and its host is not known to have been rebooted.
+    MemberReturned,
+    /// A member reports from a new boot of its host, whether or not it was recorded as lost.
+    MemberRebooted,
     /// The survivors of a lost Raft majority formed a new group.
     QuorumRecovered,
 
@@ -187,6 +193,16 @@ pub enum EventKind {
     Other(String),
 }
 
+impl EventKind {
+    /// Whether the event is the loss, the return or the reboot of a member.
+    pub fn is_presence(&self) -> bool {
+        matches!(
+            self,
+            EventKind::MemberLost | EventKind::MemberReturned | EventKind::MemberRebooted
+        )
+    }
+}
+
 impl From<String> for EventKind {
     fn from(name: String) -> EventKind {
         name.as_str().into()
@@ -213,3 +229,6 @@ pub enum Outcome {
 
 /// Number of history entries that are retained.
 pub const HISTORY_KEPT: usize = 500;
+
+/// How many of them may be losses, returns and reboots of members.
+pub const PRESENCE_KEPT: usize = HISTORY_KEPT / 5;

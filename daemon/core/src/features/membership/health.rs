@@ -11,4 +11,7 @@ pub struct MembershipHealth {
     /// The feature version of its daemon.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub feature_version: Option<u32>,
+    /// The kernel's id of the current boot of its host.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub boot_id: Option<String>,
 }

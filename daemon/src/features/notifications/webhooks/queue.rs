@@ -3,8 +3,8 @@
 use std::cell::LazyCell;
 use std::collections::VecDeque;
 
-use cluster_core::ClusterState;
 use cluster_core::features::history::entry::HISTORY_KEPT;
+use cluster_core::{ClusterState, EventKind};
 use cluster_proto::v1;
 
 use super::payload::{Severity, ends_planned_change, resolves_outage, severity};
@@ -68,6 +68,10 @@ impl Queue {
                 0
             };
             self.read = event.index;
+            // The receivers learn of a member that is down as a lasting problem.
+            if EventKind::from(event.what.as_str()).is_presence() {
+                continue;
+            }
             let severity = severity(&event, &changes);
             let is_due = || {
                 resolves_outage(&event) && !(self.is_chat && ends_planned_change(&event, &changes))
@@ -123,7 +127,7 @@ mod tests {
             index,
             at_unix_ms: 0,
             epoch: Epoch(1),
-            what: cluster_core::EventKind::Paused,
+            what: EventKind::Paused,
             member: None,
             timeline: None,
             lsn: None,
@@ -154,6 +158,17 @@ mod tests {
     fn skipped_events_advance_the_position() {
         let mut queue = Queue::after(0, Severity::Warning);
         queue.refill(&state([3, 7]));
+        assert_eq!((queue.pending(), queue.position()), (0, 7));
+    }
+
+    #[test]
+    fn a_lost_member_is_not_reported_besides_its_problem() {
+        let mut state = state([3, 5, 7]);
+        state.history[0].what = EventKind::MemberLost;
+        state.history[1].what = EventKind::MemberReturned;
+        state.history[2].what = EventKind::MemberRebooted;
+        let mut queue = Queue::after(0, Severity::Info);
+        queue.refill(&state);
         assert_eq!((queue.pending(), queue.position()), (0, 7));
     }
 
