@@ -92,8 +92,12 @@ async fn send(context: &Context, command: &LocalCommand) -> Result<(), CliError>
 }
 
 async fn leave(context: &Context, args: &Leave) -> Result<(), CliError> {
+    let shutdown = args
+        .unit
+        .as_ref()
+        .and_then(|_| shutdown_reason(&systemd_jobs()?));
     let message = v1::LocalLeaveRequest {
-        by: requester(args.reason.as_deref()),
+        by: requester(args.reason.as_deref().or(shutdown)),
         wait_ms: u32::try_from(args.timeout.as_millis()).unwrap_or(u32::MAX),
     };
     let response = context
@@ -130,15 +134,29 @@ fn reason_to_skip_leave(unit: &str) -> Option<String> {
             "{unit}: the daemon has already exited; skipping the switchover"
         ));
     }
+    is_restart(&systemd_jobs()?, unit)
+        .then(|| format!("{unit} is restarting; skipping the switchover"))
+}
+
+/// The pending jobs. A line is `JOB UNIT TYPE STATE`.
+fn systemd_jobs() -> Option<String> {
     let jobs = std::process::Command::new("systemctl")
         .args(["list-jobs", "--no-legend", "--plain", "--no-pager"])
         .output()
         .ok()?;
-    is_restart(&String::from_utf8_lossy(&jobs.stdout), unit)
-        .then(|| format!("{unit} is restarting; skipping the switchover"))
+    Some(String::from_utf8_lossy(&jobs.stdout).into_owned())
 }
 
-/// Whether the unit's pending job is a restart. A line is `JOB UNIT TYPE STATE`.
+/// The reason for the history, if the whole host is going down.
+fn shutdown_reason(jobs: &str) -> Option<&'static str> {
+    jobs.split_whitespace().find_map(|unit| match unit {
+        "reboot.target" | "soft-reboot.target" | "kexec.target" => Some("the host is rebooting"),
+        "poweroff.target" | "halt.target" => Some("the host is shutting down"),
+        _ => None,
+    })
+}
+
+/// Whether the unit's pending job is a restart.
 fn is_restart(jobs: &str, unit: &str) -> bool {
     jobs.lines().any(|line| {
         let fields: Vec<&str> = line.split_whitespace().collect();
@@ -152,6 +170,21 @@ fn is_restart(jobs: &str, unit: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn distinguishes_a_reboot_from_a_shutdown_and_a_stop() {
+        let reason =
+            |job: &str| shutdown_reason(&format!("7 clusterd.service stop running\n{job}"));
+        assert_eq!(
+            reason("9 reboot.target start waiting"),
+            Some("the host is rebooting")
+        );
+        assert_eq!(
+            reason("9 poweroff.target start waiting"),
+            Some("the host is shutting down")
+        );
+        assert_eq!(reason(""), None);
+    }
 
     #[test]
     fn distinguishes_systemd_restart_from_stop() {
