@@ -132,6 +132,7 @@ pub async fn run(arguments: Arguments) -> Result<(), CliError> {
                 follow: true,
                 limit: args.limit,
                 after: None,
+                since: args.since.unwrap_or(0),
             };
             events::run(&context, events).await
         }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use cluster_core::Estimate;
 pub use cluster_core::base::progress::{format_bytes, format_duration};
 use cluster_core::base::units;
+use cluster_host::time::{InvalidTime, period_start};
 pub use cluster_proto::json::format_timestamp;
 
 /// Parses the duration of a flag, where a number without a unit means seconds.
@@ -14,6 +15,17 @@ pub use cluster_proto::json::format_timestamp;
 /// The message lists the accepted forms.
 pub fn parse_duration(text: &str) -> Result<Duration, units::InvalidQuantity> {
     units::duration_or_seconds(text)
+}
+
+/// Parses `--since` into Unix milliseconds. As in the other flags, a number without a unit means seconds.
+///
+/// # Errors
+/// It is neither a time, nor a date, nor an age.
+pub fn parse_since(text: &str) -> Result<u64, InvalidTime> {
+    match text.trim().parse::<u64>() {
+        Ok(seconds) => period_start(&format!("{seconds}s")),
+        Err(_) => period_start(text),
+    }
 }
 
 /// Parses the interval of `--watch` into seconds.

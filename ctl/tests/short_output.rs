@@ -66,7 +66,7 @@ fn history_says_why_the_primary_changed() {
         from: Some("db1".to_owned()),
         ..Default::default()
     });
-    let text = list::render_short(&all, 0, Paint::plain());
+    let text = list::render_short(&all, 0, 0, Paint::plain());
     assert_fits(&text);
     for shown in [
         "db2 replaced db1: the primary stopped responding",
@@ -82,7 +82,7 @@ fn history_says_why_the_primary_changed() {
     for hidden in ["epoch", "grant", "rule", "reload"] {
         assert!(!text.to_lowercase().contains(hidden), "{hidden}: {text}");
     }
-    let last = list::render_short(&all, 1, Paint::plain());
+    let last = list::render_short(&all, 1, 0, Paint::plain());
     assert!(
         last.contains("upgrade-undone") && !last.contains("settings"),
         "{last}"
@@ -92,7 +92,29 @@ fn history_says_why_the_primary_changed() {
 #[test]
 fn history_keeps_every_failure_but_only_the_latest_routine_successes() {
     let all = entries(&["backup-completed one", "backup-failed why"].repeat(9));
-    let text = list::render_short(&all, 0, Paint::plain());
+    let text = list::render_short(&all, 0, 0, Paint::plain());
     assert_eq!(text.matches("backup-completed").count(), 3);
     assert_eq!(text.matches("backup-failed").count(), 9);
+}
+
+#[test]
+fn history_since_a_time_is_read_in_the_light_of_earlier_entries() {
+    let mut all = entries(&[
+        "activated rule 3: 1 of [db3]",
+        "backup-failed why",
+        "rule-activated rule 4: 0 of []",
+        "member-lost has not responded for 30.1 s",
+    ]);
+    for (entry, time) in all.entries.iter_mut().zip(1..) {
+        entry.at_unix_ms = time;
+    }
+    let text = list::render_short(&all, 0, 3, Paint::plain());
+    assert!(
+        text.contains("sync-lost") && text.contains("member-lost"),
+        "{text}"
+    );
+    assert!(
+        !text.contains("backup-failed") && !text.contains("entries"),
+        "{text}"
+    );
 }

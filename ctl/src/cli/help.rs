@@ -54,6 +54,7 @@ pub const EXAMPLES: &[&str] = &[
     "doctor",
     "explain db2",
     "history -n 20",
+    "history --since 12h",
     "history --follow --verbose",
     "logs -n 50 --follow",
     "bundle incident.tar.zst",

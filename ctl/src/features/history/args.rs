@@ -3,6 +3,7 @@
 use clap::Args;
 
 use crate::options::WatchArgs;
+use crate::units::parse_since;
 
 /// Arguments of `events`.
 #[derive(Clone, Copy, Debug, Args)]
@@ -19,6 +20,9 @@ pub struct Events {
     /// Start after the event with this index
     #[arg(long, value_name = "INDEX", conflicts_with = "limit")]
     pub after: Option<u64>,
+    /// The `--since` of `history --follow`, in Unix milliseconds.
+    #[arg(skip)]
+    pub since: u64,
 }
 
 /// Arguments of `history`.
@@ -39,6 +43,9 @@ pub struct History {
         hide_default_value = true
     )]
     pub limit: u32,
+    /// Show only entries since this time, UTC date or age: "2026-11-21 22:00 UTC", 2026-11-21, 12h
+    #[arg(long, value_name = "TIME", value_parser = parse_since)]
+    pub since: Option<u64>,
     /// Refresh interval.
     #[command(flatten)]
     pub watch: WatchArgs,

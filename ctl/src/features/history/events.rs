@@ -49,7 +49,8 @@ pub async fn run(context: &Context, args: Events) -> Result<(), CliError> {
         args,
         seen: args.after,
         needs_header: true,
-        story: (!args.verbose && context.global.output == Format::Table).then(Story::default),
+        story: (!args.verbose && context.global.output == Format::Table)
+            .then(|| Story::since(args.since)),
     };
     if !args.follow {
         return reader.print_existing().await;
@@ -192,6 +193,9 @@ impl Reader<'_> {
         if let Some(reader) = &mut self.story {
             let line = short_row(reader, event).map(|row| row.line());
             return write_chunk(&line.unwrap_or_default());
+        }
+        if event.at_unix_ms < self.args.since {
+            return Ok(ControlFlow::Continue(()));
         }
         let format = self.context.global.output;
         let cells = cells(event, &event.reason);

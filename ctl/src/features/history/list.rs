@@ -1,5 +1,6 @@
 //! `history`: shows the cluster history, oldest first.
 
+use cluster_core::features::history::entry::HISTORY_KEPT;
 use cluster_proto::json::format_lsn;
 use cluster_proto::v1;
 use serde_json::json;
@@ -21,22 +22,33 @@ pub async fn report(context: &Context, args: History) -> Result<Report, CliError
     let is_short = !args.verbose && context.global.output == Format::Table;
     // In the short table, the limit counts the rows that are shown.
     let limit = if is_short { 0 } else { args.limit };
-    let response = context
+    let mut response = context
         .client
         .read(v1::GetHistoryRequest { limit }, Admin::get_history)
         .await?;
+    let since = args.since.unwrap_or(0);
+    if let Some(oldest) = response.entries.first()
+        && response.entries.len() >= HISTORY_KEPT
+        && args.since.is_some_and(|start| start < oldest.at_unix_ms)
+    {
+        let start = format_timestamp(oldest.at_unix_ms);
+        eprintln!("clusterctl: note: entries before {start} are no longer retained");
+    }
+    let short = is_short.then(|| render_short(&response, args.limit, since, context.paint));
+    response.entries.retain(|entry| entry.at_unix_ms >= since);
     let mut report = render(&response, context.paint);
-    if is_short {
-        report.human = render_short(&response, args.limit, context.paint);
+    if let Some(short) = short {
+        report.human = short;
     }
     Ok(report)
 }
 
-/// Renders the last `limit` changes that matter, or all of them for 0.
-pub fn render_short(history: &v1::History, limit: u32, paint: Paint) -> String {
-    let mut reader = Story::default();
+/// Renders the last `limit` changes that matter, or all of them for 0, from the Unix millisecond `since` on.
+pub fn render_short(history: &v1::History, limit: u32, since: u64, paint: Paint) -> String {
+    let mut reader = Story::since(since);
     let rows = history.entries.iter().filter_map(|entry| reader.row(entry));
-    story::render(rows.collect(), history.entries.len(), limit, paint)
+    let recent = history.entries.iter().filter(|it| it.at_unix_ms >= since);
+    story::render(rows.collect(), recent.count(), limit, paint)
 }
 
 /// Renders every entry.

@@ -57,6 +57,8 @@ impl Row {
 /// Reads the history in order.
 #[derive(Default)]
 pub(super) struct Story {
+    /// Earlier entries get no row, in Unix milliseconds. They still explain the later ones.
+    since: u64,
     /// The last epoch that ended. Its revocation and its release are one event to an operator.
     ended: Option<u64>,
     is_promoting: bool,
@@ -65,9 +67,18 @@ pub(super) struct Story {
 }
 
 impl Story {
+    pub(super) fn since(since: u64) -> Story {
+        Story {
+            since,
+            ..Story::default()
+        }
+    }
+
     /// Returns the row of `entry`, or `None` for a step of something that has its own row.
     pub(super) fn row(&mut self, entry: &v1::HistoryEntry) -> Option<Row> {
-        let (what, mut text) = self.words(entry)?;
+        let (what, mut text) = self
+            .words(entry)
+            .filter(|_| entry.at_unix_ms >= self.since)?;
         if let Some(drill) = entry.drill {
             text = format!("[drill {drill}] {text}");
         }

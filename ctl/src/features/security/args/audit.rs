@@ -3,7 +3,8 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use cluster_host::time::{InvalidTime, period_start};
+
+use crate::units::parse_since;
 
 /// The subcommands of `audit`.
 #[derive(Clone, Debug, Subcommand)]
@@ -39,12 +40,4 @@ pub struct AuditList {
     /// List only this authenticated actor or claimed name, e.g. token:deploy
     #[arg(long, value_name = "NAME")]
     pub actor: Option<String>,
-}
-
-/// Returns Unix milliseconds. As in the other flags, a number without a unit means seconds.
-fn parse_since(text: &str) -> Result<u64, InvalidTime> {
-    match text.trim().parse::<u64>() {
-        Ok(seconds) => period_start(&format!("{seconds}s")),
-        Err(_) => period_start(text),
-    }
 }
