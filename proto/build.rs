@@ -17,7 +17,7 @@ const PLAIN: &str = "\
     HandoffStepStatus HandoffWal Joiner ListSnapshotsReply MemberSettings Objective PairedSite \
     Job Operation Operations PrimaryChange \
     PendingRestart Probe Problem Reign ReplicationSlot Restore RestoredTable RestorePlan Rule Sandbox \
-    ScheduledBackups SettingSource SiteChange SiteDivergedCopy SiteFinding SiteLag SiteStatus Snapshot SnapshotFile \
+    ScheduledBackups ServerSession SettingSource SiteChange SiteDivergedCopy SiteFinding SiteLag SiteStatus Snapshot SnapshotFile \
     SnapshotMember SnapshotOrigin Summary SurvivingMember TlsAuthority TlsMember TlsStatus Upgrade UpgradeMember \
     VerdictLine Verification VerifyBackupReply PruneBackupsReply WalSource WhoAmIReply";
 

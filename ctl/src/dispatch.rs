@@ -55,7 +55,9 @@ pub async fn run(arguments: Arguments) -> Result<(), CliError> {
         Command::Demo(args) => return Box::pin(demo::run(args, global.output)).await,
         Command::Completions(args) => return completions::run(args),
         Command::ImportPatroni(args) => return import_patroni::run(args)?.write(global.output),
-        Command::Logs(args) => return logs::run(args, global.output).await,
+        Command::Logs(args) if args.member.is_none() => {
+            return logs::run(args, global.output).await;
+        }
         Command::Init(args) => return Box::pin(installer::init(&global, args)).await,
         Command::Join(args) => return Box::pin(join::run(&global, args)).await,
         Command::Unmanage(args) => return Box::pin(unmanage::run(&global, args)).await,
@@ -203,7 +205,12 @@ pub async fn run(arguments: Arguments) -> Result<(), CliError> {
         Command::Version => info::version(&context).await,
         Command::Completions(_) => Ok(()),
         Command::Bundle(args) => bundle::run(&context, &args).await,
-        Command::Logs(_) | Command::Endpoint(_) => Ok(()),
+        Command::Logs(args) => match &args.member {
+            Some(member) => status::diagnostics::log(&context, member, args.lines).await,
+            None => Ok(()),
+        },
+        Command::Sessions(args) => status::diagnostics::sessions(&context, &args).await,
+        Command::Endpoint(_) => Ok(()),
         Command::Local(_) | Command::ImportPatroni(_) | Command::Demo(_) => Ok(()),
     }
 }

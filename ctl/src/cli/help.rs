@@ -11,7 +11,7 @@ use crate::help_entry::entry;
 #[rustfmt::skip]
 pub const GROUPS: &[(&str, &str)] = &[
     ("Set up", "init invite join members import-patroni unmanage demo"),
-    ("Inspect", "status list doctor explain history logs bundle"),
+    ("Inspect", "status list doctor explain history logs sessions bundle"),
     ("Operate", "settings switchover restart reload upgrade maintenance webhook pause resume cancel local"),
     ("Repair", "failover reinit scrub recover"),
     ("Back up and restore", "backup restore snapshot dr"),
@@ -57,6 +57,9 @@ pub const EXAMPLES: &[&str] = &[
     "history --since 12h",
     "history --follow --verbose",
     "logs -n 50 --follow",
+    "logs --member db2",
+    "sessions",
+    "sessions --statements -n 5",
     "bundle incident.tar.zst",
     "settings show",
     "settings set mode=strict parameters.work_mem=64MB",

@@ -175,8 +175,10 @@ pub enum Command {
     Tls(tls::TlsCommand),
     /// Collect diagnostics from every member into a support bundle
     Bundle(Bundle),
-    /// Show or follow the log of the PostgreSQL server on this host
+    /// Show PostgreSQL's log on this host or another member
     Logs(status::args::Logs),
+    /// Show the primary's blocking, blocked and longest sessions
+    Sessions(status::args::Sessions),
     /// Manage the member on this host
     Local(Local),
     /// Convert a Patroni configuration file to a clusterd configuration (offline)

@@ -48,6 +48,7 @@ services! {
     admin_client::AdminClient,
     audit_client::AuditClient,
     certificates_client::CertificatesClient,
+    diagnostics_client::DiagnosticsClient,
     drills_client::DrillsClient,
     enrollment_client::EnrollmentClient,
     handoffs_client::HandoffsClient,

@@ -69,7 +69,7 @@ pub use datadir::state::DataDirKind;
 pub use datadir::volumes::Volumes;
 pub use dependencies::Dependencies;
 pub use error::Error;
-pub use logging::ServerLog;
+pub use logging::{LogTail, ServerLog};
 pub use marker::Marker;
 pub use options::{
     AccessLines, AppDatabase, BootstrapOptions, BuiltInUse, ConfigInputs, FENCE, Gate,
@@ -89,6 +89,7 @@ pub use replication::roles::Roles;
 pub use replication::sync_quorum::{CommitOverrides, LoadedSyncQuorum};
 pub use scrub::{OtherMembers, ScrubControl, ScrubError, Scrubber};
 pub use server::activity::Activity;
+pub use server::busy_sessions::{BusySession, BusySessions};
 pub use server::checkpoints::LatestCheckpoint;
 pub use server::database_probe::DatabaseProbe;
 pub use server::login_probe::Login;

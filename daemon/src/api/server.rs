@@ -301,6 +301,7 @@ async fn grpc_routers(
         .add_service(v1::certificates_server::CertificatesServer::from_arc(
             shared(),
         ))
+        .add_service(v1::diagnostics_server::DiagnosticsServer::from_arc(shared()))
         .add_service(v1::discovery_server::DiscoveryServer::from_arc(shared()))
         .add_service(v1::drills_server::DrillsServer::from_arc(shared()))
         .add_service(v1::enrollment_server::EnrollmentServer::from_arc(shared()))

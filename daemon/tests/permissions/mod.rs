@@ -59,6 +59,8 @@ const EXPECTED: &[(&str, &str)] = &[
          DELETE:/restart POST:/reload POST:/reinitialize",
     ),
     ("operator dr-operator", "Admin/CancelRequest"),
+    ("operator", "Diagnostics/ListSessions"),
+    ("", "Diagnostics/GetServerLog Diagnostics/ListStatements"),
     (
         "backup-operator dr-operator",
         "Admin/CreateBackup Snapshots/Create Snapshots/Cancel Snapshots/Download Restores/Plan \

@@ -17,6 +17,9 @@ pub struct Logs {
     /// Print new lines until interrupted, across log rotations and restarts
     #[arg(short, long)]
     pub follow: bool,
+    /// Ask this member's daemon for the end of its log, from any host; requires the admin role
+    #[arg(long, value_name = "NAME", conflicts_with = "follow")]
+    pub member: Option<String>,
     /// Read the daemon's configuration from this file or directory [default:
     /// /etc/clusterd/clusterd.toml]
     #[arg(
@@ -26,6 +29,26 @@ pub struct Logs {
         hide_env_values = true
     )]
     pub config: Option<PathBuf>,
+}
+
+/// Arguments of `sessions`.
+#[derive(Clone, Debug, Args)]
+pub struct Sessions {
+    /// Show the sessions of this member [default: the primary]
+    #[arg(long, value_name = "NAME")]
+    pub member: Option<String>,
+    /// Show at most this many sessions, up to 200
+    #[arg(
+        short = 'n',
+        long,
+        value_name = "COUNT",
+        default_value_t = 20,
+        value_parser = clap::value_parser!(u32).range(1..=200)
+    )]
+    pub limit: u32,
+    /// Show the text of each statement, which can contain rows and secrets; requires the admin role
+    #[arg(long)]
+    pub statements: bool,
 }
 
 /// Arguments of `status`.

@@ -2,6 +2,7 @@
 
 pub mod args;
 pub mod bundle;
+pub mod diagnostics;
 pub mod doctor;
 pub mod explain;
 pub mod jobs;

@@ -1,7 +1,7 @@
 //! PostgreSQL's server log: its location, the cause of a failure, and rotation.
 //!
 //! The guard redirects the server's stderr to one file. With `logging_collector`, the log moves to
-//! the files named in `current_logfiles` partway through startup. All functions here block.
+//! the files named in `current_logfiles` partway through startup. Functions that are not `async` block.
 
 mod cause;
 mod entry;
@@ -14,7 +14,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::{DataDir, Error, Owner, PostgresOptions, Sessions, StateDir, limits};
+use crate::{DataDir, Error, Owner, PostgresOptions, Sessions, StateDir, durable_file, limits};
 
 pub(crate) use cause::cause_in_stderr;
 use entry::{Entry, Format};
@@ -27,7 +27,7 @@ const OUTPUT: &str = "postgresql.log";
 const START_MARKER: &str = "-- clusterd: new server process --\n";
 /// Lists the collector's open files. It outlives the server.
 const CURRENT_LOGFILES: &str = "current_logfiles";
-/// How much of the end of a log is searched for the cause of a failure.
+/// How much of the end of a log is searched for the cause of a failure, or sent to an operator.
 const TAIL_BYTES: u64 = 256 << 10;
 
 /// Whether every session's warnings reach a file, in English.
@@ -35,6 +35,31 @@ const WARNINGS_ARE_READABLE: &str = "SELECT (current_setting('log_destination') 
   AND NOT EXISTS (SELECT FROM (SELECT unnest(setconfig) FROM pg_db_role_setting \
       UNION ALL SELECT name || '=' || setting FROM pg_settings WHERE name = 'log_min_messages') AS s(item) \
     WHERE item ~* '^(lc_messages=(?!$|c$|c[.]|posix$|en_)|log_min_messages=(error|log|fatal|panic))')";
+
+/// The end of the server's log, which can contain rows and secrets.
+pub struct LogTail {
+    /// The newest lines.
+    pub text: String,
+    /// Whether earlier lines were left out for their size.
+    pub is_cut: bool,
+}
+
+impl LogTail {
+    /// Reads the end of `path`, and of its newest archive if the file is short.
+    fn read(path: &Path) -> Result<LogTail, Error> {
+        let is_full = |text: &str| text.len() as u64 >= TAIL_BYTES;
+        let mut text = tail(path).map_err(Error::file("read", path))?;
+        if !is_full(&text) {
+            text.insert_str(0, &tail(&rotation::archive(path, 1)).unwrap_or_default());
+        }
+        let is_cut = is_full(&text);
+        if is_cut {
+            // The first line may be a fragment, in which a secret would not be recognized.
+            text = text.split_once('\n').unwrap_or_default().1.to_owned();
+        }
+        Ok(LogTail { text, is_cut })
+    }
+}
 
 /// The server's log files.
 #[derive(Clone)]
@@ -95,6 +120,20 @@ impl ServerLog {
     /// The file that holds the newest messages.
     pub(crate) fn log_file(&self) -> PathBuf {
         collector_file(&self.options.data_dir).map_or_else(|| self.output_file(), |(_, path)| path)
+    }
+
+    /// The end of the file that holds the newest messages.
+    ///
+    /// # Errors
+    /// The file cannot be read.
+    pub async fn recent(&self) -> Result<LogTail, Error> {
+        let log = self.clone();
+        let read = move || {
+            // The collector's list outlives the server, and its files may have been removed since.
+            let listed = Some(log.log_file()).filter(|path| path.exists());
+            LogTail::read(&listed.unwrap_or_else(|| log.output_file()))
+        };
+        durable_file::blocking(read).await?
     }
 
     /// The last entries of the most recently started server.
@@ -162,4 +201,23 @@ fn tail(path: &Path) -> io::Result<String> {
     let mut bytes = Vec::new();
     file.take(TAIL_BYTES).read_to_end(&mut bytes)?;
     Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_tail_spans_a_rotation_and_is_bounded_in_whole_lines() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join(OUTPUT);
+        fs::write(rotation::archive(&path, 1), "old\n").unwrap();
+        fs::write(&path, "new\n").unwrap();
+        let short = LogTail::read(&path).unwrap();
+        assert_eq!((short.text.as_str(), short.is_cut), ("old\nnew\n", false));
+        fs::write(&path, "a line\n".repeat(100_000)).unwrap();
+        let long = LogTail::read(&path).unwrap();
+        assert!(long.is_cut && long.text.len() as u64 <= TAIL_BYTES);
+        assert!(long.text.lines().all(|line| line == "a line"));
+    }
 }

@@ -1,6 +1,7 @@
 //! Starts, stops, promotes and probes the PostgreSQL server.
 
 pub(crate) mod activity;
+pub(crate) mod busy_sessions;
 pub(crate) mod checkpoints;
 pub(crate) mod database_probe;
 pub(crate) mod lifecycle;

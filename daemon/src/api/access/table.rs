@@ -94,6 +94,9 @@ pub(crate) fn rpc(path: &str) -> Rule {
         | ("Scrubs", "StartScrub") => OPERATE,
         ("Admin", "SetLogLevel" | "LocalLeave") => Rule::LocalChange,
         ("Admin", "LocalCollect") => Rule::SensitiveRead(OPERATORS),
+        ("Diagnostics", "ListSessions") => Rule::SensitiveRead(OPERATORS),
+        // Statements can contain rows, and passwords that not even a backup has.
+        ("Diagnostics", "GetServerLog" | "ListStatements") => Rule::SensitiveRead(&[]),
         ("Admin", "CancelRequest") => Rule::Change(&[Operator, DrOperator]),
 
         ("Admin", "CreateBackup")

@@ -12,11 +12,11 @@ use cluster_core::{
     ClusterState, Command, MemberName, PostgresStatus, RequestId, RequestKind, RequestOutcome,
 };
 use cluster_host::error_chain;
-use cluster_postgres::Postgres;
+use cluster_postgres::{BusySessions, LogTail, Postgres};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-use super::local_control::{Diagnostics, LocalControl, UNKNOWN_UNLOGGED};
+use super::local_control::{Diagnostics, LocalControl, UNKNOWN_UNLOGGED, no_postgres};
 use crate::api::error::OpError;
 use crate::config::masked::MaskedConfig;
 use crate::features::notifications::callbacks::Callbacks;
@@ -150,13 +150,14 @@ impl LocalOperations {
         }
     }
 
-    async fn control_data(&self, postgres: Postgres) -> Result<String, StepError> {
-        let task = self
-            .io_runtime
-            .spawn(async move { postgres.control().text().await });
-        let finished = tokio::time::timeout(limits::LOCAL, task).await;
-        let joined =
-            finished.map_err(|_elapsed| StepError::TimedOut("pg_controldata", limits::LOCAL))?;
+    /// Runs `work` on the runtime for I/O, and waits a limited time for it.
+    async fn bounded<T: Send + 'static>(
+        &self,
+        what: &'static str,
+        work: impl Future<Output = Result<T, cluster_postgres::Error>> + Send + 'static,
+    ) -> Result<T, StepError> {
+        let finished = tokio::time::timeout(limits::LOCAL, self.io_runtime.spawn(work)).await;
+        let joined = finished.map_err(|_elapsed| StepError::TimedOut(what, limits::LOCAL))?;
         Ok(joined??)
     }
 }
@@ -166,6 +167,31 @@ impl LocalControl for LocalOperations {
     fn security_advice(&self) -> Option<cluster_proto::v1::SecurityAdvice> {
         let state = Arc::clone(&self.status.borrow().state);
         Some(self.advisor.advice(&state, self.postgres.as_ref()))
+    }
+
+    async fn server_log(&self) -> Result<LogTail, OpError> {
+        let postgres = self.postgres.clone().ok_or_else(no_postgres)?;
+        let read = Box::pin(async move { postgres.log().recent().await });
+        let result = self.bounded("reading the log", read).await;
+        let mut tail = result.map_err(|error| OpError::Refused(error_chain(&error)))?;
+        tail.text = self.redactor().redact(&tail.text);
+        Ok(tail)
+    }
+
+    async fn busy_sessions(&self, limit: u32) -> Result<BusySessions, OpError> {
+        let postgres = self.postgres.clone().ok_or_else(no_postgres)?;
+        let read = Box::pin(async move { postgres.sessions().busy(limit).await });
+        let mut busy = self.bounded("the query", read).await.map_err(|error| {
+            OpError::Refused(format!(
+                "could not list the sessions: {}",
+                error_chain(&error)
+            ))
+        })?;
+        let redactor = self.redactor();
+        for session in &mut busy.sessions {
+            session.statement = redactor.redact(&session.statement);
+        }
+        Ok(busy)
     }
 
     async fn unlogged_note(&self) -> Option<String> {
@@ -299,7 +325,11 @@ impl LocalControl for LocalOperations {
             self.telemetry.recent().ok_or(StepError::LogBusy),
         );
         if let Some(postgres) = self.postgres.clone() {
-            add("pg_controldata.txt", self.control_data(postgres).await);
+            let read = Box::pin(async move { postgres.control().text().await });
+            add(
+                "pg_controldata.txt",
+                self.bounded("pg_controldata", read).await,
+            );
         }
         let redactor = self.redactor();
         let texts = collected.files.iter_mut().map(|(_, text)| text);

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use cluster_core::MemberName;
+use cluster_postgres::{BusySessions, LogTail};
 
 use crate::api::error::OpError;
 
@@ -32,10 +33,23 @@ pub trait LocalControl: Send + Sync {
     async fn unlogged_note(&self) -> Option<String> {
         Some(UNKNOWN_UNLOGGED.to_owned())
     }
+    /// The end of PostgreSQL's log, with this member's secrets redacted.
+    async fn server_log(&self) -> Result<LogTail, OpError> {
+        Err(no_postgres())
+    }
+    /// At most `limit` of PostgreSQL's busy sessions, with this member's secrets redacted from their
+    /// statements.
+    async fn busy_sessions(&self, _limit: u32) -> Result<BusySessions, OpError> {
+        Err(no_postgres())
+    }
     /// This member's weak security settings, or `None` if they are not known.
     fn security_advice(&self) -> Option<cluster_proto::v1::SecurityAdvice> {
         None
     }
+}
+
+pub(super) fn no_postgres() -> OpError {
+    OpError::Refused("this member is a witness and has no PostgreSQL".to_owned())
 }
 
 /// The note of a member that cannot list the unlogged tables.

@@ -2,6 +2,7 @@
 
 pub mod cluster;
 pub mod explain;
+pub mod grpc;
 pub mod health;
 pub mod http;
 pub mod job_store;

@@ -1,7 +1,7 @@
 //! `logs`: shows the log of the PostgreSQL server on this host.
 //!
-//! It reads the files directly, so it works while the daemon is down. The log may contain row data,
-//! and no API serves it.
+//! It reads the files directly, so it works while the daemon is down. With `--member`,
+//! `diagnostics` asks that member's daemon instead.
 
 mod file;
 
@@ -49,7 +49,7 @@ pub async fn run(args: &Logs, format: Format) -> Result<(), CliError> {
     Ok(())
 }
 
-fn report(lines: &[String]) -> Report {
+pub(super) fn report(lines: &[String]) -> Report {
     let rows = std::iter::once("line").chain(lines.iter().map(String::as_str));
     Report {
         human: lines.iter().map(|line| format!("{line}\n")).collect(),
