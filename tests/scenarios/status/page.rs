@@ -131,6 +131,7 @@ fn check_healthy_page(browser: &mut Browser, primary: &str) -> Result<()> {
     wait_text(browser, "#history", "No failover or switchover")?;
     wait_text(browser, "#recovery", "working")?;
     wait_text(browser, "#hosts [data-column=Address]", ":5432")?;
+    wait_text(browser, "#connect", "host=")?;
     wait_text(browser, "#hosts td:last-child", "B")?;
     wait_text(browser, "#backups", "Schedule")?;
     wait_value(browser, DRAWN_LAG_LINES, "2")?;

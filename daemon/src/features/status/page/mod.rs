@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 
 use super::{cluster, explain, open_part, summary};
 use crate::api::options::VERSION;
+use crate::features::endpoint::dsn::DsnRole;
 use crate::features::history::events;
 use crate::fencing::lease::LeaseView;
 use crate::reconcile::local_status::{FailoverForecast, LocalStatus};
@@ -89,6 +90,7 @@ pub fn state(
         ("epoch", json!(status.epoch)),
         ("primary", json!(non_empty(&status.primary))),
         ("members", members.collect()),
+        ("connect", connection_strings(local_status, lease.now())),
         (
             "voters",
             json!({
@@ -102,6 +104,20 @@ pub fn state(
         state[key] = value;
     }
     state
+}
+
+/// What applications connect to, as in `GET /dsn`, which needs no role either.
+fn connection_strings(
+    local_status: &LocalStatus,
+    now: cluster_core::base::lease::BootTime,
+) -> Value {
+    let string = |role: DsnRole| role.dsn(local_status, now).map(|dsn| dsn.libpq());
+    let read_address = DsnRole::Replica.own_address(&local_status.state);
+    json!({
+        "primary": string(DsnRole::Any),
+        "pooled": string(DsnRole::Endpoint),
+        "read": read_address.and_then(|_| string(DsnRole::Replica)),
+    })
 }
 
 /// The operations, the backups, the predicted failover and the recent history.

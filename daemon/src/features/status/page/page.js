@@ -122,6 +122,8 @@ function renderSummary(state) {
     `Voters reachable: ${state.voters.up} of ${state.voters.total}`,
   ];
   render('facts', facts, () => facts.map((fact) => el('span', {}, fact)));
+  const { primary, pooled, read } = state.connect;
+  render('connect', [['Primary', primary], ['Pooled', pooled], ['Read-only', read]], definitions);
   renderProblems('problems', problems);
   renderProblems('warnings', warnings);
 }
