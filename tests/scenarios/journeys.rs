@@ -108,6 +108,7 @@ journeys! {
         security::audit::audit_log_survives_failover_and_refusals_and_detects_tampering,
         bad_input::changes_without_the_token_are_refused,
         status::explanations::bundle_covers_reachable_members_and_contains_no_secrets,
+        status::diagnostics::an_operator_sees_who_blocks_whom_and_only_an_admin_sees_statements_and_logs,
         security::roles::named_token_has_its_role_across_a_failover_until_it_is_revoked,
     }
 
@@ -125,6 +126,7 @@ journeys! {
         planned_work::requests::paused_cluster_does_not_fail_over_until_resumed,
         runbooks::corrupt_member_is_recloned_after_switchover_if_primary,
         failover::collations::a_mismatch_on_every_host_is_reported_and_blocks_no_failover,
+        status::diagnostics::the_history_has_the_outage_of_a_standby,
     }
 
     /// Crashes, held replay, drills and a manual promotion.

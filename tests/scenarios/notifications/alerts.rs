@@ -107,7 +107,10 @@ fn an_unreliable_endpoint_receives_every_event_in_order() -> Result<()> {
     let mut expected = Vec::new();
     for event in serde_json::from_str::<Vec<Value>>(&history)? {
         let index = event["index"].as_u64().context("an index")?;
-        expected.push((index, event["what"].clone()));
+        if !cluster_core::EventKind::from(event["what"].as_str().unwrap_or_default()).is_presence()
+        {
+            expected.push((index, event["what"].clone()));
+        }
     }
     ensure!(expected.len() > 2, "{history}");
 

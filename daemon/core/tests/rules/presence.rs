@@ -6,7 +6,7 @@ use cluster_core::cluster::command::COMMAND_VERSION;
 use cluster_core::cluster::feature_version::{MEMBER_PRESENCE, OLDEST};
 use cluster_core::features::history::entry::{HISTORY_KEPT, PRESENCE_KEPT};
 use cluster_core::features::history::leader::presence_change;
-use cluster_core::{Applied, ClusterView, EventKind, NodeId, StampedCommand, apply};
+use cluster_core::{Applied, ClusterView, Command, EventKind, NodeId, StampedCommand, apply};
 
 use crate::cluster::name;
 use crate::failover::decisions::Fixture;
@@ -35,10 +35,20 @@ fn silence(fixture: &mut Fixture, member: &str, seconds: u64) {
     seen.age = Duration::from_secs(seconds);
 }
 
+/// What the leader proposes, after `change` to its view.
+fn proposal(fixture: &Fixture, change: fn(&mut ClusterView)) -> Option<Command> {
+    fixture.with_view(&[], |view| {
+        let mut view = view.clone();
+        view.leading_for = fixture.leading_for;
+        change(&mut view);
+        presence_change(&view)
+    })
+}
+
 /// Applies what the leader proposes at this second, each command twice, and returns the new entries.
 fn record(fixture: &mut Fixture, second: u64) -> Vec<String> {
     let index = 2000 + second;
-    while let Some(command) = fixture.with_view(&[], presence_change) {
+    while let Some(command) = proposal(fixture, |_| {}) {
         assert_eq!(command.feature_version(), MEMBER_PRESENCE);
         let stamp = StampedCommand {
             version: COMMAND_VERSION,
@@ -133,14 +143,10 @@ fn a_deaf_or_new_leader_records_no_loss() {
         |view| view.listening_for = Duration::from_secs(1),
         |view| view.leading_for = Duration::from_secs(1),
     ];
-    fixture.with_view(&[], |view| {
-        assert!(presence_change(view).is_some());
-        for change in changes {
-            let mut view = view.clone();
-            change(&mut view);
-            assert_eq!(presence_change(&view), None);
-        }
-    });
+    assert!(proposal(&fixture, |_| {}).is_some());
+    for change in changes {
+        assert_eq!(proposal(&fixture, change), None);
+    }
 }
 
 #[test]
@@ -149,7 +155,7 @@ fn nothing_is_recorded_while_a_member_of_the_previous_release_may_remain() {
     fixture.state.security.peers.feature_version = Some(OLDEST);
     silence(&mut fixture, "c", 600);
     boot(&mut fixture, "b", "second");
-    assert_eq!(fixture.with_view(&[], presence_change), None);
+    assert_eq!(proposal(&fixture, |_| {}), None);
 }
 
 #[test]
