@@ -26,6 +26,9 @@ pub const TYPED_EVENTS: u32 = 17;
 /// From this version on, the whole cluster can be stopped and started.
 pub const SHUTDOWN: u32 = 17;
 
+/// From this version on, the history records the losses, returns and reboots of members.
+pub const MEMBER_PRESENCE: u32 = 17;
+
 impl ClusterState {
     /// Whether every member reads the typed values in events and in the commands that cause them.
     pub fn has_typed_events(&self) -> bool {
@@ -61,6 +64,7 @@ impl Command {
             {
                 TYPED_EVENTS
             }
+            Command::RecordPresence(_) => MEMBER_PRESENCE,
             Command::RecordUnloggedReset { .. } => PLAIN_DEFAULTS,
             Command::Shutdown(_) => SHUTDOWN,
             Command::ChangeSettings { change, .. } => {
