@@ -38,6 +38,10 @@ pub enum Need {
     Packaging,
     /// Tools that build the RPM.
     Rpmbuild,
+    /// Tools that build and sign the APT and RPM repositories.
+    Repositories,
+    /// RHEL's package manager.
+    Dnf,
     /// The linter for Debian packages, which needs more than a hundred others.
     Lintian,
     /// The system image of the installation tests.
@@ -113,6 +117,14 @@ impl Need {
             ],
             Need::Packaging => &[("dpkg-shlibdeps", "dpkg-dev"), ("strip", "binutils")],
             Need::Rpmbuild => &[("rpmbuild", "rpm"), ("strip", "binutils")],
+            Need::Repositories => &[
+                ("apt-ftparchive", "apt-utils"),
+                ("createrepo_c", "createrepo-c"),
+                ("rpmsign", "rpm"),
+                ("gpg", "gpg"),
+                ("gpg-agent", "gpg-agent"),
+            ],
+            Need::Dnf => &[("dnf", "dnf")],
             Need::Lintian => &[("lintian", "lintian")],
             Need::Shellcheck => &[("shellcheck", "shellcheck")],
             Need::Pgbouncer => &[("pgbouncer", "pgbouncer")],

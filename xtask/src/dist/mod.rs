@@ -8,6 +8,7 @@ mod contents;
 mod debian;
 mod files;
 mod package;
+pub mod repositories;
 mod rpm;
 mod tarball;
 #[cfg(test)]
