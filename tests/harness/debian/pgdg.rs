@@ -2,6 +2,7 @@
 //! Debian's libraries, and neither dnf nor SELinux.
 
 use std::fs;
+use std::path::PathBuf;
 
 use anyhow::{Context as _, Result};
 
@@ -59,12 +60,19 @@ END
 systemctl enable --now postgresql-@
 "#;
 
+/// The RPM that `cargo xtask test` built from the binaries under test, and its successor.
+pub fn rpms() -> Result<[PathBuf; 2]> {
+    let rpms = std::env::var_os("MATRIARCH_RPMS")
+        .context("MATRIARCH_RPMS is not set; run this test with `cargo xtask test --only NAME`")?;
+    let paths: Vec<PathBuf> = std::env::split_paths(&rpms).collect();
+    let pair = <[PathBuf; 2]>::try_from(paths).ok();
+    pair.context("MATRIARCH_RPMS must name two files")
+}
+
 /// A network whose new hosts have PostgreSQL [`MAJOR`], without a database, and [`RPM`].
 pub fn machines() -> Result<Machines> {
     let machines = Machines::empty("image")?;
-    let rpms = std::env::var_os("MATRIARCH_RPMS")
-        .context("MATRIARCH_RPMS is not set; run this test with `cargo xtask test --only NAME`")?;
-    for (from, name) in std::env::split_paths(&rpms).zip(["matriarch.rpm", "newer.rpm"]) {
+    for (from, name) in rpms()?.into_iter().zip(["matriarch.rpm", "newer.rpm"]) {
         fs::copy(from, machines.shared().join(name)).context("copy an RPM")?;
     }
     let system = SYSTEM.replace("pgsql-@", &format!("pgsql-{MAJOR}"));

@@ -12,6 +12,7 @@ mod package;
 mod patroni;
 mod plain;
 mod readme;
+mod repositories;
 mod restore;
 mod rpm;
 mod sites;

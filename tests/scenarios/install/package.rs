@@ -143,7 +143,7 @@ pub(super) fn open_session(machine: &Machine) -> Result<String> {
 }
 
 /// Repacks the package with a higher version. Installing it replaces every file.
-fn build_newer_package(machines: &Machines) -> Result<()> {
+pub(super) fn build_newer_package(machines: &Machines) -> Result<()> {
     let tree = machines.folder().join("newer");
     let mut extract = Command::new("dpkg-deb");
     extract.arg("--raw-extract").arg(debian::package()?);

@@ -56,6 +56,11 @@ const TABLE: &[(&str, &[Need])] = &[
     ("install::patroni::", &[Debian13Image]),
     ("install::plain::", &[Debian13Extras, Major(18)]),
     ("install::readme::", &[Image]),
+    (
+        "install::repositories::",
+        &[Debian13Image, Rpmbuild, Repositories],
+    ),
+    ("install::repositories::dnf", &[Dnf]),
     ("install::restore::", &[Debian13Image]),
     ("install::rpm::", &[Image, Rpmbuild, Major(17), Major(18)]),
     ("install::sites::", &[Image]),
