@@ -74,10 +74,10 @@ enum Command {
         #[command(subcommand)]
         what: Bench,
     },
-    /// Build the release tarball, the Debian package and the RPM in `target/dist`.
-    Dist(dist::Options),
     /// Build signed APT and RPM repositories, with the secret key in `MATRIARCH_SIGNING_KEY`.
     Repositories(dist::repositories::Options),
+    /// Build the release tarball, the Debian package and the RPM in `target/dist`.
+    Dist(dist::Options),
     /// Disable each safety rule in turn and check that a test fails.
     Mutants(mutants::Options),
     /// Test the HEALTHY verdict on installed hosts, under random actions and host differences.
@@ -245,8 +245,8 @@ fn main() -> ExitCode {
             what: Bench::Throughput { arguments },
         } => tools::benchmark("bench-throughput", &arguments),
         Command::Mutants(args) => return mutants::campaign(&args),
-        Command::Dist(options) => dist::make(&options),
         Command::Repositories(options) => dist::repositories::make(&options),
+        Command::Dist(options) => dist::make(&options),
         Command::Health { arguments } => tools::health(&arguments),
         Command::Sites { arguments } => tools::on_package("sites", &arguments),
         Command::Restores { arguments } => tools::release_tool("restores", &arguments),
