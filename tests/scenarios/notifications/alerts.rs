@@ -107,8 +107,8 @@ fn an_unreliable_endpoint_receives_every_event_in_order() -> Result<()> {
     let mut expected = Vec::new();
     for event in serde_json::from_str::<Vec<Value>>(&history)? {
         let index = event["index"].as_u64().context("an index")?;
-        if !cluster_core::EventKind::from(event["what"].as_str().unwrap_or_default()).is_presence()
-        {
+        let what = event["what"].as_str().context("a kind")?;
+        if !["member-lost", "member-returned", "member-rebooted"].contains(&what) {
             expected.push((index, event["what"].clone()));
         }
     }

@@ -97,8 +97,7 @@ fn the_history_has_the_outage_of_a_standby(cluster: &mut Cluster) -> Result<()> 
     let primary = cluster.wait_primary(WAIT_TIMEOUT)?;
     let standby = (primary + 1) % cluster.database_count();
     let name = cluster.members[standby].name.clone();
-    let began = cluster_host::clock::now_unix_ms();
-    let since = cluster_core::base::timestamp::timestamp_iso(began);
+    let since = jiff::Timestamp::now().to_string();
     let history = ["history", "--since", since.as_str(), "-o", "tsv"];
     cluster.members[standby].kill_host()?;
     // The leader waits for 30 s, and may have to be elected first.
