@@ -2,8 +2,11 @@
 
 use cluster_core::Command;
 use cluster_core::base::lease::Preset;
+use cluster_core::cluster::feature_version::SHUTDOWN;
 use cluster_core::features::planned_work::commands::ShutdownCommand;
 use cluster_core::features::planned_work::state::shutdown::ShutdownStage;
+use cluster_core::features::security::commands::SecurityCommand;
+use cluster_core::features::security::commands::peers::PeersCommand;
 
 use crate::faults::mutant::Mutant;
 use crate::faults::{Fault, FaultKind};
@@ -23,6 +26,11 @@ fn stopping(seed: u64, (databases, witnesses, k): (usize, usize, u32)) -> (World
     };
     let mut world = World::new(seed, &setup, Mutant::None);
     world.must_become_healthy();
+    // The daemon records this by itself. Without it, the commands would need every member.
+    let members = world.log.newest().members.values();
+    let (version, nodes) = (SHUTDOWN, members.map(|it| it.node).collect());
+    let record = PeersCommand::RecordFeatureVersion { version, nodes };
+    assert!(world.operator(SecurityCommand::Peers(record).into()));
     world.run_until(world.now + 10 * SECOND);
     world.trace = Some(Vec::new());
     let primary = world.open_primary().expect("a primary");

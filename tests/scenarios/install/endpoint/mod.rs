@@ -151,7 +151,8 @@ impl Site {
     fn at_primary_address(&self) -> Result<Applications> {
         self.start([
             self.dsn("")?,
-            self.dsn("--form plain")?,
+            // In place of PGSSLMODE, which the workers of a local pooler could not share.
+            self.dsn("--form plain")? + "?sslmode=require",
             self.dsn("--form jdbc")?,
         ])
     }
