@@ -66,6 +66,18 @@ pub fn write_state(
         .map_err(|cause| error("write", &path, cause))
 }
 
+/// A temporary directory for files with secrets. Root's is in memory.
+pub fn scratch_directory() -> Result<tempfile::TempDir, CliError> {
+    let parent = match nix::unistd::Uid::effective().is_root() {
+        true => PathBuf::from("/run"),
+        false => std::env::temp_dir(),
+    };
+    let created = tempfile::Builder::new()
+        .prefix("clusterctl-")
+        .tempdir_in(&parent);
+    created.map_err(|cause| error("write to", &parent, cause))
+}
+
 /// Removes a file if it exists.
 pub fn remove(path: &Path) -> Result<(), CliError> {
     if_exists(fs::remove_file(path)).map_err(|cause| error("remove", path, cause))?;

@@ -3,6 +3,8 @@
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::Path;
 
+use cluster_pooler::services::has_systemd;
+
 use super::layout::Layout;
 use super::{files, process, refused, systemd};
 use crate::exit::CliError;
@@ -73,7 +75,8 @@ fn version(output: &str) -> Option<Vec<u32>> {
 /// Whether the package's own service runs or starts at boot, and routes no database.
 fn has_unused_service() -> Result<bool, CliError> {
     let config = files::read(Path::new(STOCK_CONFIG))?;
-    Ok(config.is_some_and(|text| routes_nothing(&text))
+    Ok(has_systemd()
+        && config.is_some_and(|text| routes_nothing(&text))
         && (systemd::is_enabled(STOCK_UNIT)? || systemd::is_active(STOCK_UNIT)?))
 }
 

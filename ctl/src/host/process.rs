@@ -7,6 +7,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use clusterd_guard::privileges::Account;
+use nix::unistd::{Uid, User};
 use tokio::time::Instant;
 
 use crate::exit::{CliError, ExitKind};
@@ -44,6 +45,9 @@ pub fn command_as(user: &str, program: impl AsRef<OsStr>) -> Result<Command, Cli
         let text = format!("{error}; PostgreSQL's packages create that user");
         CliError::new(ExitKind::Refused, text)
     })?;
+    if account.uid == Uid::effective() {
+        return Ok(command(program));
+    }
     let mut command = command("setpriv");
     command
         .arg(format!("--reuid={}", account.uid))
@@ -51,6 +55,14 @@ pub fn command_as(user: &str, program: impl AsRef<OsStr>) -> Result<Command, Cli
         .args(["--init-groups", "--"])
         .arg(program);
     Ok(command)
+}
+
+/// The account that runs this process.
+pub fn own_account() -> Result<Account, CliError> {
+    let uid = Uid::effective();
+    let user = User::from_uid(uid).map_err(CliError::unexpected)?;
+    let unknown = || CliError::new(ExitKind::Refused, format!("user ID {uid} has no name"));
+    Account::by_name(&user.ok_or_else(unknown)?.name).map_err(CliError::unexpected)
 }
 
 /// Runs a command, whatever its exit code.

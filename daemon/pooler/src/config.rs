@@ -1,6 +1,7 @@
 //! Generates PgBouncer's files.
 
 use std::fmt::Write as _;
+use std::net::IpAddr;
 use std::path::Path;
 
 use cluster_core::base::address::Address;
@@ -55,8 +56,13 @@ log_stats = 0
 /// Where a pooler runs, which decides who may log in.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Clients {
-    /// On an application host: these roles, with these passwords, from the host itself.
-    Local(Vec<(String, Secret)>),
+    /// On an application host: a list of roles, without TLS.
+    Local {
+        /// The roles and their passwords.
+        roles: Vec<(String, Secret)>,
+        /// The address to listen on.
+        listen: IpAddr,
+    },
     /// On a database host: the clients that the primary would admit.
     Remote {
         /// The role that runs [`AUTH_QUERY`], and its password.
@@ -89,20 +95,24 @@ pub struct PoolerConfig {
 
 /// The file that routes every database that no other file lists.
 pub(crate) fn route_file(primary: &Address) -> String {
-    format!("{HEADER}\n[databases]\n* = {}\n", route(primary))
+    format!("{HEADER}\n[databases]\n* = {}\n", route(primary, &[]))
 }
 
-fn route(primary: &Address) -> String {
-    format!("host={} port={}", primary.host(), primary.port())
+fn route(primary: &Address, addresses: &[IpAddr]) -> String {
+    let host = match addresses {
+        [] => primary.host().to_owned(),
+        _ => Vec::from_iter(addresses.iter().map(IpAddr::to_string)).join(","),
+    };
+    format!("host={host} port={}", primary.port())
 }
 
 impl PoolerConfig {
     /// The names and contents of the files in `directory`, the main one last. `None` if they need a
-    /// profile and there is none.
+    /// profile and there is none. `primary` has the addresses of its name, unless PgBouncer must resolve that.
     pub fn files(
         &self,
         directory: &Path,
-        primary: &Address,
+        primary: (&Address, &[IpAddr]),
         profile: Option<&PoolerProfile>,
         hold_seconds: u32,
     ) -> Option<Vec<(&'static str, String)>> {
@@ -118,7 +128,7 @@ impl PoolerConfig {
         };
         let mut files = vec![(PASSIVE_FILE, String::new())];
         files.extend(
-            self.generate(true, directory, server, Some(&profile), 0)
+            self.generate(true, directory, (server, &[]), Some(&profile), 0)
                 .unwrap_or_default(),
         );
         files
@@ -128,7 +138,7 @@ impl PoolerConfig {
         &self,
         is_passive: bool,
         directory: &Path,
-        primary: &Address,
+        (primary, addresses): (&Address, &[IpAddr]),
         profile: Option<&PoolerProfile>,
         hold_seconds: u32,
     ) -> Option<Vec<(&'static str, String)>> {
@@ -146,12 +156,14 @@ impl PoolerConfig {
              unix_socket_dir = {dir}\nauth_file = {dir}/userlist.txt\n\
              ignore_startup_parameters = extra_float_digits, connect_timeout, {ignored}\n"
         );
-        let (mut files, route) = (Vec::new(), route(primary));
+        let (mut files, route) = (Vec::new(), route(primary, addresses));
+        // The certificate has only the name. Replication also verifies just the cluster's own CA.
+        let verified = if addresses.is_empty() { "full" } else { "ca" };
         match &self.server_cas {
             Some(bundle) => {
                 let _ = writeln!(
                     main,
-                    "server_tls_sslmode = verify-full\nserver_tls_ca_file = {dir}/ca.crt"
+                    "server_tls_sslmode = verify-{verified}\nserver_tls_ca_file = {dir}/ca.crt"
                 );
                 files.push(("ca.crt", bundle.clone()));
             }
@@ -161,8 +173,8 @@ impl PoolerConfig {
         main += &pools.settings;
         let limit = &pools.database_options;
         match &self.clients {
-            Clients::Local(roles) => {
-                main += "listen_addr = 127.0.0.1\nauth_type = scram-sha-256\n";
+            Clients::Local { roles, listen } => {
+                let _ = writeln!(main, "listen_addr = {listen}\nauth_type = scram-sha-256");
                 let _ = writeln!(main, "\n[databases]\n* = {route}{limit}");
                 files.push(("userlist.txt", roles.iter().map(user_line).collect()));
             }
@@ -217,7 +229,7 @@ impl PoolerConfig {
 
     fn pools(&self, profile: Option<&PoolerProfile>) -> Pools {
         let share = match &self.clients {
-            Clients::Local(_) => LOCAL_POOL_SIZE.into(),
+            Clients::Local { .. } => LOCAL_POOL_SIZE.into(),
             Clients::Remote { peers, .. } => {
                 let poolers = u32::try_from(peers.len().max(1)).unwrap_or(u32::MAX);
                 let share = profile.map_or(0, |it| it.connections) / poolers;

@@ -16,6 +16,7 @@ use crate::console::{self, Console, Session};
 use crate::logins::{self, LoginWait, Stalled};
 use crate::pools::{Backends, Overflow};
 use crate::publish;
+use crate::resolver::Resolver;
 use crate::route::{Answer, Plan, Route};
 
 /// An operator's PgBouncer is resumed after this time in any case, because it may serve other clusters
@@ -84,6 +85,7 @@ pub struct Driver {
     running_mode: Option<PoolMode>,
     logins: LoginWait,
     overflow: Overflow,
+    resolver: Resolver,
 }
 
 impl Driver {
@@ -103,6 +105,7 @@ impl Driver {
             running_mode: None,
             logins: LoginWait::default(),
             overflow: Overflow::default(),
+            resolver: Resolver::default(),
         }
     }
 
@@ -250,11 +253,17 @@ impl Driver {
         let (route, others, mode) = match &self.files {
             Files::Included(file) => (file.clone(), Vec::new(), 0o666),
             Files::Generated(directory, config) => {
+                let addresses = self.resolver.resolve(primary).await;
                 let config = config.borrow();
                 pool_mode = config.as_ref().map(|it| it.pool_mode.effective());
                 let files = config.as_ref();
                 let files = files.and_then(|it| {
-                    it.files(directory, primary, plan.profile.as_ref(), plan.hold_seconds)
+                    it.files(
+                        directory,
+                        (primary, &addresses),
+                        plan.profile.as_ref(),
+                        plan.hold_seconds,
+                    )
                 });
                 // The files of the previous process work until the primary answers. They are in memory.
                 let is_routed = || {

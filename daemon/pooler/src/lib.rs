@@ -14,6 +14,7 @@ pub mod console;
 pub mod driver;
 mod logins;
 pub mod pools;
+mod resolver;
 pub mod route;
 pub mod services;
 

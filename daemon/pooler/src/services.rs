@@ -2,10 +2,12 @@
 //!
 //! `clusterd-endpoint.socket` runs `clusterctl endpoint apply` for each request. A request has only
 //! numbers and addresses, because keepalived runs as root and its configuration can name programs.
+//! Without systemd, the daemon runs that command itself, which can then start only the pooler.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::path::PathBuf;
+use std::os::fd::OwnedFd;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use cluster_core::base::address::Address;
@@ -32,6 +34,11 @@ const TIMEOUT: Duration = Duration::from_secs(9);
 /// The first start also disables the distribution's service, which is slow on a busy host. Shorter
 /// than the unit's `RuntimeMaxSec`.
 const START_TIMEOUT: Duration = Duration::from_secs(28);
+
+/// Whether this host runs systemd, by the test of `sd_booted`.
+pub fn has_systemd() -> bool {
+    Path::new("/run/systemd/system").is_dir()
+}
 
 /// The name of the keepalived unit for an address, without the suffix. Its files in `/run` share it.
 pub fn vip_service(kind: AddressKind) -> &'static str {
@@ -107,7 +114,10 @@ impl Request {
     /// Sends the request and waits until it has been carried out.
     pub async fn send(&self) -> Reply {
         let exchange = async {
-            let mut socket = UnixStream::connect(SOCKET).await?;
+            let mut socket = match has_systemd() {
+                true => UnixStream::connect(SOCKET).await?,
+                false => spawn_handler()?,
+            };
             socket.write_all(&serde_json::to_vec(self)?).await?;
             socket.shutdown().await?;
             let mut reply = Vec::new();
@@ -124,13 +134,31 @@ impl Request {
         };
         match tokio::time::timeout(limit, exchange).await {
             Ok(Ok(reply)) => reply,
+            Ok(Err(error)) if !has_systemd() => Err(format!(
+                "could not run `clusterctl endpoint apply`: {error}"
+            )),
             Ok(Err(error)) => Err(format!(
                 "could not call {SOCKET_UNIT} ({error}); the endpoint needs Matriarch's systemd units, \
                  so run `systemctl start {SOCKET_UNIT}`"
             )),
-            Err(_elapsed) => Err(format!("{SOCKET_UNIT} did not answer within {limit:?}")),
+            Err(_elapsed) => Err(format!(
+                "`clusterctl endpoint apply` did not answer within {limit:?}"
+            )),
         }
     }
+}
+
+/// Does what [`SOCKET_UNIT`] does for a connection, but as the daemon's user.
+fn spawn_handler() -> io::Result<UnixStream> {
+    let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
+    tokio::process::Command::new(std::env::current_exe()?.with_file_name("clusterctl"))
+        .args(["endpoint", "apply"])
+        .env_clear()
+        .stdin(OwnedFd::from(theirs.try_clone()?))
+        .stdout(OwnedFd::from(theirs))
+        .spawn()?;
+    ours.set_nonblocking(true)?;
+    UnixStream::from_std(ours)
 }
 
 /// The other database hosts, with which keepalived exchanges advertisements for `vip`.

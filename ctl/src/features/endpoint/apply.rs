@@ -1,4 +1,5 @@
 //! `endpoint apply`: starts and stops the endpoint's units as root, at the daemon's request.
+//! Without systemd, it runs as the daemon's user and manages only PgBouncer.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read as _};
@@ -8,13 +9,13 @@ use std::path::Path;
 
 use cluster_core::features::endpoint::state::setting::AddressKind;
 use cluster_pooler::services::{
-    self, DIRECTORY, NO_CLAIM, Reply, Request, Vip, claim_file, vip_service,
+    self, DIRECTORY, NO_CLAIM, Reply, Request, Vip, claim_file, has_systemd, vip_service,
 };
 use clusterd_guard::links;
 use clusterd_guard::privileges::Account;
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 
-use super::{announce, keepalived, reset};
+use super::{announce, keepalived, reset, unsupervised};
 use crate::exit::{CliError, ExitKind};
 use crate::host::layout::Layout;
 use crate::host::systemd::{self, POOLER, systemctl};
@@ -32,7 +33,10 @@ pub(super) fn run() -> Result<(), CliError> {
 }
 
 fn handle() -> Result<(), CliError> {
-    let user = std::env::var("CLUSTERD_OS_USER").unwrap_or_else(|_| DEFAULT_USER.to_owned());
+    let user = match has_systemd() {
+        true => std::env::var("CLUSTERD_OS_USER").unwrap_or_else(|_| DEFAULT_USER.to_owned()),
+        false => process::own_account()?.name,
+    };
     let owner = Account::by_name(&user).map_err(CliError::unexpected)?;
     let caller = getsockopt(&io::stdin(), PeerCredentials).map_err(CliError::unexpected)?;
     if ![0, owner.uid.as_raw()].contains(&caller.uid()) {
@@ -44,7 +48,10 @@ fn handle() -> Result<(), CliError> {
     let request = request.map_err(CliError::unexpected)?;
     let _lock = match request {
         Request::CheckAddress(_) | Request::Announce(_) | Request::ResetClients { .. } => None,
-        _ => Some(lock()?),
+        // There is no keepalived to stop.
+        Request::Addresses(ref wanted) if wanted.is_empty() && !has_systemd() => return Ok(()),
+        _ if has_systemd() => Some(lock()?),
+        _ => Some(unsupervised::lock()?),
     };
     match request {
         Request::Restart(kind) => start("try-restart", vip_service(kind)),
@@ -76,7 +83,10 @@ fn handle() -> Result<(), CliError> {
         }
         Request::Stop => {
             // Clients that await a reply are reset only while this host still has the address.
-            stop(POOLER)?;
+            match has_systemd() {
+                true => stop(POOLER)?,
+                false => unsupervised::stop()?,
+            }
             stop_vip(AddressKind::Pooler)?;
             // These are in a directory of another user, so that user removes them.
             let mut remove = process::command_as(&user, "find")?;
@@ -110,6 +120,11 @@ fn check(vip: Option<IpAddr>) -> Result<(), CliError> {
 }
 
 fn check_vip(vip: IpAddr) -> Result<(), CliError> {
+    if !has_systemd() {
+        return Err(refused(
+            "a VIP requires systemd, which this host does not run",
+        ));
+    }
     if process::finish(process::command("keepalived").arg("--version")).is_err() {
         return Err(refused(format!(
             "a VIP requires keepalived, which is not installed (`{}`)",
@@ -126,6 +141,9 @@ fn check_network(vip: IpAddr) -> Result<(), CliError> {
 }
 
 fn start_pooler(port: u16, user: &str) -> Result<(), CliError> {
+    if !has_systemd() {
+        return unsupervised::start(port);
+    }
     if systemd::is_active(POOLER)? {
         return Ok(());
     }
@@ -190,7 +208,7 @@ fn start(verb: &str, unit: &str) -> Result<(), CliError> {
 }
 
 fn stop(unit: &str) -> Result<(), CliError> {
-    if systemd::property(unit, "ActiveState")? != "inactive" {
+    if has_systemd() && systemd::property(unit, "ActiveState")? != "inactive" {
         // The job would otherwise be queued behind a stop of clusterd, which waits for this request.
         systemctl(&["stop", "--job-mode=ignore-dependencies", unit])?;
         // A pooler is killed if a transaction outlasts its stop, which is no failure.

@@ -154,7 +154,10 @@ pub struct Attach {
     /// Admit the roles in this password file (HOST:PORT:DATABASE:ROLE:PASSWORD); needed the first time
     #[arg(long, value_name = "FILE")]
     pub passfile: Option<PathBuf>,
-    /// Listen on this port of 127.0.0.1 (default: 6432)
+    /// Listen on this address; clients connect without TLS (default: 127.0.0.1)
+    #[arg(long, value_name = "ADDRESS")]
+    pub listen: Option<IpAddr>,
+    /// Listen on this port (default: 6432)
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1024..))]
     pub port: Option<u16>,
     /// Open at most this many connections to a database (default: derived from max_connections; 20 for transaction pooling)
@@ -163,6 +166,9 @@ pub struct Attach {
     /// The pool mode.
     #[command(flatten)]
     pub pooling: Pooling,
+    /// Run PgBouncer as this user until stopped, instead of installing a systemd service
+    #[arg(long, conflicts_with = "dry_run")]
+    pub foreground: bool,
     /// Check this host and the string without changing anything
     #[arg(long)]
     pub dry_run: bool,

@@ -1,8 +1,10 @@
 //! What an application host stores about its cluster, and the password file that it is set up from.
 
 use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::Path;
 
+use cluster_core::base::address::Address;
 use cluster_core::features::endpoint::state::pool_mode::PoolMode;
 use cluster_host::Secret;
 use cluster_host::atomic_file::{self, Options};
@@ -27,6 +29,8 @@ pub(super) const CLUSTER_FILE: &str = "cluster.json";
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct PoolerOptions {
     pub port: u16,
+    #[serde(default = "loopback")]
+    pub listen: IpAddr,
     pub pool_size: Option<u16>,
     #[serde(default)]
     pub pool_mode: PoolMode,
@@ -36,7 +40,32 @@ pub(super) struct PoolerOptions {
     pub passwords: BTreeMap<String, String>,
 }
 
+/// Where a pooler listens by default.
+pub(super) fn loopback() -> IpAddr {
+    Ipv4Addr::LOCALHOST.into()
+}
+
 impl PoolerOptions {
+    /// Where this host's own clients connect.
+    pub fn address(&self) -> Result<Address, CliError> {
+        let ip = match self.listen {
+            IpAddr::V4(ip) if ip.is_unspecified() => loopback(),
+            IpAddr::V6(ip) if ip.is_unspecified() => Ipv6Addr::LOCALHOST.into(),
+            ip => ip,
+        };
+        Address::new(&ip.to_string(), self.port).map_err(CliError::unexpected)
+    }
+
+    /// A login of each role, without a database.
+    pub fn logins(&self) -> Vec<Login> {
+        let login = |(role, password): (&String, &String)| Login {
+            database: None,
+            role: role.clone(),
+            password: password.clone(),
+        };
+        self.passwords.iter().map(login).collect()
+    }
+
     /// A running pooler keeps its `port`, whatever the file says by now.
     pub fn pooler_config(&self, port: u16, cluster: &KnownCluster) -> PoolerConfig {
         let roles = self.passwords.iter();
@@ -45,7 +74,10 @@ impl PoolerOptions {
             port,
             pool_size: self.pool_size,
             pool_mode: self.pool_mode.clone(),
-            clients: Clients::Local(roles.collect()),
+            clients: Clients::Local {
+                roles: roles.collect(),
+                listen: self.listen,
+            },
             server_cas: cluster.verifies_servers.then(|| cluster.bundle.clone()),
         }
     }
@@ -114,7 +146,7 @@ pub(super) fn load<T: serde::de::DeserializeOwned>(name: &str) -> Result<Option<
 
 /// A line of a password file.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Login {
+pub(crate) struct Login {
     /// `None` for `*`.
     pub database: Option<String>,
     pub role: String,

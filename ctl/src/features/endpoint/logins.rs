@@ -39,11 +39,11 @@ pub(super) async fn rehearse(
     let primary = primary.ok_or_else(|| refused("the cluster has no primary"))?;
     let free = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).and_then(|it| it.local_addr());
     let port = free.map_err(CliError::unexpected)?.port();
-    let scratch = tempfile::tempdir_in("/run").map_err(CliError::unexpected)?;
+    let scratch = files::scratch_directory()?;
     let opened = std::fs::set_permissions(scratch.path(), Permissions::from_mode(0o711));
     opened.map_err(|cause| files::error("open", scratch.path(), cause))?;
     let directory = scratch.path().join("pooler");
-    let generated = PoolerConfig { port, ..config }.files(&directory, &primary, None, 0);
+    let generated = PoolerConfig { port, ..config }.files(&directory, (&primary, &[]), None, 0);
     for (name, text) in generated.unwrap_or_default() {
         files::write_state(&directory, name, &text, owner)?;
     }

@@ -3,8 +3,8 @@
 mod announce;
 mod apply;
 pub mod args;
-mod attach;
-mod attachment;
+pub(crate) mod attach;
+pub(crate) mod attachment;
 mod cluster;
 pub mod commands;
 mod discovery;
@@ -14,3 +14,4 @@ mod logins;
 pub(crate) mod query;
 mod reset;
 mod serve;
+mod unsupervised;

@@ -9,6 +9,7 @@ use cluster_pooler::console::Console;
 use cluster_pooler::driver::{Driver, DriverState, Files};
 use cluster_pooler::{publish, route};
 use cluster_proto::v1::PollPrimaryRequest;
+use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -21,7 +22,7 @@ const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a stop waits for running transactions. Shorter than the unit's `TimeoutStopSec`.
 const STOP_LIMIT: Duration = Duration::from_millis(2500);
 
-/// Runs until the unit is stopped. After an error, systemd starts it again.
+/// Runs until SIGINT or SIGTERM. After an error, its supervisor starts it again.
 pub(super) async fn run() -> Result<(), CliError> {
     tracing_subscriber::fmt()
         .with_writer(std::io::stderr)
@@ -78,11 +79,13 @@ pub(super) async fn run() -> Result<(), CliError> {
         }
     };
     let (answered, planned, driven) = (answers.subscribe(), plans.subscribe(), states.subscribe());
+    let mut terminate = signal(SignalKind::terminate()).map_err(CliError::unexpected)?;
     let mut pgbouncer = Box::pin(run_pgbouncer(driven.clone()));
     let failure = tokio::select! {
         // With the unit of an earlier release, PgBouncer gets the signal too.
         biased;
         Ok(()) = tokio::signal::ctrl_c() => None,
+        _ = terminate.recv() => None,
         exit = &mut pgbouncer => Some(exit),
         () = Box::pin(configure) => unreachable!("the loop does not end"),
         () = Box::pin(views.follow(&known, &token)) => Some("the members are no longer watched".to_owned()),

@@ -33,7 +33,7 @@ const LOGIN_GRACE: Duration = Duration::from_secs(10);
 const RESTART_AFTER: Duration = Duration::from_secs(25);
 /// A fault is reported once it has lasted this long, which a restart of a service does not.
 const GRACE: Duration = Duration::from_secs(3);
-const REMEDY: &str = "see `journalctl -u clusterd-pooler -u clusterd-vip` on this host; clusterd restarts them by itself";
+const REMEDY: &str = "see `journalctl -u clusterd-pooler -u clusterd-vip` on this host, or without systemd the log of clusterd; clusterd restarts them by itself";
 
 impl Services {
     /// Stops the units unless their files show that they are stopped. `port` is the pooler's, if known.
