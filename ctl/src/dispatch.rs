@@ -59,6 +59,7 @@ pub async fn run(arguments: Arguments) -> Result<(), CliError> {
         Command::Init(args) => return Box::pin(installer::init(&global, args)).await,
         Command::Join(args) => return Box::pin(join::run(&global, args)).await,
         Command::Unmanage(args) => return Box::pin(unmanage::run(&global, args)).await,
+        Command::Container(args) => return Box::pin(installer::container::run(args)).await,
         Command::Local(args) => return local::run(&global, args).await,
         Command::Endpoint(args) => {
             return Box::pin(endpoint::commands::run(global, args)).await;
@@ -202,7 +203,7 @@ pub async fn run(arguments: Arguments) -> Result<(), CliError> {
         Command::Version => info::version(&context).await,
         Command::Completions(_) => Ok(()),
         Command::Bundle(args) => bundle::run(&context, &args).await,
-        Command::Logs(_) | Command::Endpoint(_) => Ok(()),
+        Command::Logs(_) | Command::Endpoint(_) | Command::Container(_) => Ok(()),
         Command::Local(_) | Command::ImportPatroni(_) | Command::Demo(_) => Ok(()),
     }
 }

@@ -8,6 +8,7 @@
 pub mod applications;
 pub mod clients;
 pub mod cluster;
+pub mod compose;
 pub mod debian;
 pub mod faults;
 pub mod health_campaign;

@@ -116,18 +116,9 @@ impl Image {
     }
 
     fn bootstrap(&self, release: &str, installed: &str, image: &Path) -> Result<()> {
-        if find_program("mmdebstrap").is_none() {
-            apt::install(&["mmdebstrap"])?;
-        }
-        let mut bootstrap = root::command("mmdebstrap");
-        if self.release.is_some() {
-            if !Path::new(DEBIAN_KEYRING).exists() {
-                apt::install(&["debian-archive-keyring"])?;
-            }
-            bootstrap.arg(format!("--keyring={DEBIAN_KEYRING}"));
-        }
+        let mut bootstrap = mmdebstrap(self.release.is_some())?;
         bootstrap
-            .args(["--quiet", "--variant=minbase", "--skip=cleanup/apt"])
+            .arg("--skip=cleanup/apt")
             .arg(format!("--include={installed}"))
             .arg("--customize-hook=chroot \"$1\" apt-get clean");
         for arguments in self.cached {
@@ -138,6 +129,32 @@ impl Image {
         bootstrap.arg(release).arg(image);
         run(bootstrap)
     }
+}
+
+/// Builds the archive from which the tests import the base of the container image.
+pub fn container_base() -> Result<()> {
+    let create = |folder: &Path| -> Result<()> {
+        fs::create_dir(folder)?;
+        let mut bootstrap = mmdebstrap(true)?;
+        bootstrap.arg("trixie").arg(folder.join("debian.tar"));
+        run(bootstrap)
+    };
+    cache::entry("container-base", "trixie\n", create).map(drop)
+}
+
+fn mmdebstrap(is_debian: bool) -> Result<Command> {
+    if find_program("mmdebstrap").is_none() {
+        apt::install(&["mmdebstrap"])?;
+    }
+    let mut bootstrap = root::command("mmdebstrap");
+    if is_debian {
+        if !Path::new(DEBIAN_KEYRING).exists() {
+            apt::install(&["debian-archive-keyring"])?;
+        }
+        bootstrap.arg(format!("--keyring={DEBIAN_KEYRING}"));
+    }
+    bootstrap.args(["--quiet", "--variant=minbase"]);
+    Ok(bootstrap)
 }
 
 /// The code name of the machine's distribution release.

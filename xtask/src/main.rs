@@ -76,6 +76,8 @@ enum Command {
     },
     /// Build the release tarball, the Debian package and the RPM in `target/dist`.
     Dist(dist::Options),
+    /// Build the container image with Podman or Docker.
+    Image(dist::container::Options),
     /// Disable each safety rule in turn and check that a test fails.
     Mutants(mutants::Options),
     /// Test the HEALTHY verdict on installed hosts, under random actions and host differences.
@@ -244,6 +246,7 @@ fn main() -> ExitCode {
         } => tools::benchmark("bench-throughput", &arguments),
         Command::Mutants(args) => return mutants::campaign(&args),
         Command::Dist(options) => dist::make(&options),
+        Command::Image(options) => dist::container::make(&options),
         Command::Health { arguments } => tools::health(&arguments),
         Command::Sites { arguments } => tools::on_package("sites", &arguments),
         Command::Restores { arguments } => tools::release_tool("restores", &arguments),

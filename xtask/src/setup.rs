@@ -48,6 +48,8 @@ pub enum Need {
     Debian13Extras,
     /// The Debian 13 image with application frameworks.
     Frameworks,
+    /// Podman with Compose, and a base for the container image.
+    Podman,
     /// The linter for shell scripts.
     Shellcheck,
     /// Ruff, ESLint, RuboCop, PHP_CodeSniffer, and what compiles the Java application.
@@ -96,6 +98,13 @@ impl Need {
                 ("ps", "procps"),
                 ("zstd", "zstd"),
             ],
+            Need::Podman => &[
+                ("podman", "podman"),
+                ("podman-compose", "podman-compose"),
+                ("runc", "runc"),
+                ("iptables", "iptables"),
+                ("strip", "binutils"),
+            ],
             Need::Faketime => &[("faketime", "faketime")],
             Need::Haproxy => &[("haproxy", "haproxy")],
             Need::Jdbc => &[("javac", "default-jdk-headless")],
@@ -137,6 +146,9 @@ impl Need {
             Need::Python if !has_module("pip") || !has_module("ensurepip") => {
                 vec!["python3-pip", "python3-venv"]
             }
+            Need::Podman if !Path::new("/usr/lib/podman/aardvark-dns").exists() => {
+                vec!["netavark", "aardvark-dns"]
+            }
             Need::Jdbc if !Path::new("/usr/share/java/postgresql.jar").exists() => {
                 vec!["libpostgresql-jdbc-java"]
             }
@@ -176,6 +188,7 @@ impl Need {
                 image::FRAMEWORKS.build()?;
                 node::fetch()
             }
+            Need::Podman => image::container_base(),
             Need::Monitoring => fetch_python("python3", "grafana", &GRAFANA),
             _ => Ok(()),
         }

@@ -231,7 +231,8 @@ mod tests {
     fn every_command_is_in_one_group_or_is_an_alternative() {
         let root = Arguments::command();
         let mut defined: Vec<_> = root.get_subcommands().map(Command::get_name).collect();
-        let mut listed: Vec<_> = grouped().collect();
+        // Only the image runs `container`.
+        let mut listed: Vec<_> = grouped().chain(["container"]).collect();
         for (name, preferred) in ALTERNATIVES {
             assert!(grouped().any(|name| name == *preferred), "{preferred}");
             assert!(help(name).contains("(prefer "), "{name}");

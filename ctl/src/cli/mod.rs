@@ -187,4 +187,7 @@ pub enum Command {
     Version,
     /// Run a temporary three-member cluster on this machine and measure a failover
     Demo(demo::args::Demo),
+    /// Run a member or a pooler in the container image
+    #[command(subcommand, hide = true)]
+    Container(installer::container::ContainerCommand),
 }

@@ -8,7 +8,7 @@ use clap::Args;
 use crate::units::parse_duration;
 
 /// Describes the host that becomes a member.
-#[derive(Clone, Debug, Args)]
+#[derive(Clone, Debug, Default, Args)]
 pub struct HostArgs {
     /// Name this member (default: the short host name)
     #[arg(long, value_name = "NAME")]

@@ -30,7 +30,7 @@ use std::time::Duration;
 
 use cluster_host::guard_env;
 use cluster_host::shared_secrets::{self, Kind};
-use cluster_pooler::services::SOCKET_UNIT;
+use cluster_pooler::services::{SOCKET_UNIT, has_systemd};
 use cluster_proto::v1;
 use clusterd_guard::links;
 use clusterd_guard::privileges::Account;
@@ -92,14 +92,18 @@ impl Host {
         if !nix::unistd::Uid::effective().is_root() {
             return Err(usage("this command installs services; run it as root"));
         }
-        if !Path::new("/run/systemd/system").is_dir() {
+        if !has_systemd() {
             return Err(refused(
-                "this host does not run systemd; see docs/guides/manual-install.md",
+                "this host does not run systemd; see docs/guides/containers.md or docs/guides/manual-install.md",
             ));
         }
+        Host::lock(args, Path::new(LOCK))
+    }
+
+    /// Like [`Host::open`] for any user and without systemd, so only the configuration can be written.
+    pub fn lock(args: &HostArgs, path: &Path) -> Result<Host, CliError> {
         let binary_dir = systemd::binary_dir()?;
         systemd::check_binaries(&binary_dir, None)?;
-        let path = Path::new(LOCK);
         let lock = File::create(path).map_err(|cause| files::error("create", path, cause))?;
         lock.try_lock()
             .map_err(|_| refused("another `clusterctl init` or `join` is running on this host"))?;
@@ -430,7 +434,8 @@ fn with_journal(error: CliError) -> CliError {
     CliError::new(error.kind, text)
 }
 
-fn client_config(endpoints: &[String], paths: &[(&str, Option<&Path>)]) -> String {
+/// The text of `clusterctl.toml`.
+pub fn client_config(endpoints: &[String], paths: &[(&str, Option<&Path>)]) -> String {
     let mut file = Table::new();
     file.insert("endpoints".to_owned(), Value::from(endpoints.to_vec()));
     for (key, path) in paths {

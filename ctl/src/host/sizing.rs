@@ -8,6 +8,7 @@ use cluster_core::base::progress::format_bytes;
 use cluster_core::base::units;
 use cluster_core::features::settings::libraries;
 use cluster_host::{disk_space, installation, memory};
+use cluster_pooler::services::has_systemd;
 use cluster_proto::v1;
 use serde_json::json;
 use toml::Table;
@@ -51,7 +52,10 @@ impl Resources {
             disk: disk_space::available([wal_dir]).map_err(CliError::unexpected)?,
         };
         // An absent limit is `infinity`.
-        for unit in ["system.slice", systemd::GUARD] {
+        for unit in ["system.slice", systemd::GUARD]
+            .into_iter()
+            .filter(|_| has_systemd())
+        {
             for name in ["MemoryMax", "MemoryHigh"] {
                 if let Ok(limit @ 1..) = systemd::property(unit, name)?.parse::<u64>() {
                     found.memory = found.memory.min(limit);

@@ -4,6 +4,7 @@ mod addresses;
 mod adopt;
 mod ansible;
 mod closed;
+mod compose;
 mod endpoint;
 mod everyday;
 mod health;

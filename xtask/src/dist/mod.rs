@@ -4,6 +4,7 @@
 //! and dated at the commit time. Uncommitted changes are rejected by default, because the contents
 //! could not be traced to a commit.
 
+pub mod container;
 mod contents;
 mod debian;
 mod files;

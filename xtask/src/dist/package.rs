@@ -40,14 +40,7 @@ pub fn version() -> String {
 
 /// Installs the common files below `stage`, with the units in its directory `units`.
 pub fn install(contents: &Contents, stage: &Path, units: &str) -> Result<()> {
-    for binary in BINARIES {
-        let destination = stage.join("usr/bin").join(binary);
-        create_parent(&destination)?;
-        let mut strip = Command::new("strip");
-        strip.args(["--remove-section=.comment", "--strip-all", "-o"]);
-        strip.arg(&destination).arg(contents.binaries.join(binary));
-        run(strip)?;
-    }
+    install_binaries(&contents.binaries, &stage.join("usr/bin"))?;
     for unit in UNITS {
         let destination = stage.join(units).join(unit);
         copy(&config_folder().join(unit), &destination, 0o644)?;
@@ -60,6 +53,19 @@ pub fn install(contents: &Contents, stage: &Path, units: &str) -> Result<()> {
     gzip.args(["--no-name", "--best"]);
     gzip.args(files_below(&share.join("man"))?);
     capture_stdout(gzip).map(drop)
+}
+
+/// Copies the binaries, without their symbols.
+pub fn install_binaries(from: &Path, to: &Path) -> Result<()> {
+    for binary in BINARIES {
+        let destination = to.join(binary);
+        create_parent(&destination)?;
+        let mut strip = Command::new("strip");
+        strip.args(["--remove-section=.comment", "--strip-all", "-o"]);
+        strip.arg(&destination).arg(from.join(binary));
+        run(strip)?;
+    }
+    Ok(())
 }
 
 /// Completes a stage, after every file has been added.

@@ -43,6 +43,7 @@ const TABLE: &[(&str, &[Need])] = &[
     ("install::adopt::", &[Image]),
     ("install::ansible::", &[Image, Ansible]),
     ("install::closed::", &[Debian13Image]),
+    ("install::compose::", &[Podman]),
     ("install::endpoint::", &[Debian13Image]),
     ("install::endpoint::access::an_old", &[Image]),
     ("install::endpoint::access::the_ansible", &[Ansible]),

@@ -359,11 +359,7 @@ pub struct Candidate(TempDir);
 impl Candidate {
     /// Writes the files of `member`.
     pub fn new(member: &Member, secrets: &Secrets) -> Result<Candidate, CliError> {
-        let run = Path::new("/run");
-        let directory = tempfile::Builder::new()
-            .prefix("clusterctl-")
-            .tempdir_in(run)
-            .map_err(|cause| files::error("write to", run, cause))?;
+        let directory = files::scratch_directory()?;
         let root = directory.path();
         for (_, name, value) in secrets.files(member) {
             files::write(&root.join(name), value, 0o600)?;
