@@ -78,6 +78,8 @@ enum Command {
     Repositories(dist::repositories::Options),
     /// Build the release tarball, the Debian package and the RPM in `target/dist`.
     Dist(dist::Options),
+    /// Build the container image with Podman or Docker.
+    Image(dist::container::Options),
     /// Disable each safety rule in turn and check that a test fails.
     Mutants(mutants::Options),
     /// Test the HEALTHY verdict on installed hosts, under random actions and host differences.
@@ -247,6 +249,7 @@ fn main() -> ExitCode {
         Command::Mutants(args) => return mutants::campaign(&args),
         Command::Repositories(options) => dist::repositories::make(&options),
         Command::Dist(options) => dist::make(&options),
+        Command::Image(options) => dist::container::make(&options),
         Command::Health { arguments } => tools::health(&arguments),
         Command::Sites { arguments } => tools::on_package("sites", &arguments),
         Command::Restores { arguments } => tools::release_tool("restores", &arguments),

@@ -52,6 +52,8 @@ pub enum Need {
     Debian13Extras,
     /// The Debian 13 image with application frameworks.
     Frameworks,
+    /// Podman with Compose, and a base for the container image.
+    Podman,
     /// The linter for shell scripts.
     Shellcheck,
     /// Ruff, ESLint, RuboCop, PHP_CodeSniffer, and what compiles the Java application.
@@ -99,6 +101,13 @@ impl Need {
                 ("curl", "curl"),
                 ("ps", "procps"),
                 ("zstd", "zstd"),
+            ],
+            Need::Podman => &[
+                ("podman", "podman"),
+                ("podman-compose", "podman-compose"),
+                ("runc", "runc"),
+                ("iptables", "iptables"),
+                ("strip", "binutils"),
             ],
             Need::Faketime => &[("faketime", "faketime")],
             Need::Haproxy => &[("haproxy", "haproxy")],
@@ -149,6 +158,9 @@ impl Need {
             Need::Python if !has_module("pip") || !has_module("ensurepip") => {
                 vec!["python3-pip", "python3-venv"]
             }
+            Need::Podman if !Path::new("/usr/lib/podman/aardvark-dns").exists() => {
+                vec!["netavark", "aardvark-dns"]
+            }
             Need::Jdbc if !Path::new("/usr/share/java/postgresql.jar").exists() => {
                 vec!["libpostgresql-jdbc-java"]
             }
@@ -188,6 +200,7 @@ impl Need {
                 image::FRAMEWORKS.build()?;
                 node::fetch()
             }
+            Need::Podman => image::container_base(),
             Need::Monitoring => fetch_python("python3", "grafana", &GRAFANA),
             _ => Ok(()),
         }
