@@ -47,6 +47,7 @@ services:
       - secret:/var/lib/matriarch/secret
       - pooler:/var/lib/clusterd-attach
       - ./initdb.d:/docker-entrypoint-initdb.d:ro,z
+      - ./clusterd.toml.d:/etc/clusterd/clusterd.toml.d:ro,z
 
   db2:
     <<: *member
@@ -57,6 +58,7 @@ services:
       - secret:/var/lib/matriarch/secret
       - pooler:/var/lib/clusterd-attach
       - ./initdb.d:/docker-entrypoint-initdb.d:ro,z
+      - ./clusterd.toml.d:/etc/clusterd/clusterd.toml.d:ro,z
 
   db3:
     <<: *member
@@ -67,6 +69,7 @@ services:
       - secret:/var/lib/matriarch/secret
       - pooler:/var/lib/clusterd-attach
       - ./initdb.d:/docker-entrypoint-initdb.d:ro,z
+      - ./clusterd.toml.d:/etc/clusterd/clusterd.toml.d:ro,z
 
 volumes:
   db1:

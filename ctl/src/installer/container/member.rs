@@ -21,6 +21,13 @@ use crate::installer::init;
 /// A container that was killed and started again still has the sockets and lock files in these.
 const RUNTIME_DIRECTORIES: [&str; 2] = ["/run/postgresql", cluster_pooler::services::DIRECTORY];
 
+/// The logs in the state directory that are copied to standard output.
+const LOGS: [&str; 3] = [
+    STDERR_FILE,
+    "guard.log",
+    "postgres/bootstrap.post_command.log",
+];
+
 /// Returns only with an error.
 pub(super) fn run() -> Result<(), CliError> {
     let state_dir = Path::new(VOLUME).join("clusterd");
@@ -34,7 +41,7 @@ pub(super) fn run() -> Result<(), CliError> {
     let binaries = systemd::binary_dir()?;
     let mut logs = Command::new("tail");
     logs.args(["--quiet", "--lines=0", "--follow=name", "--retry"])
-        .args([STDERR_FILE, "guard.log"].map(|name| state_dir.join(name)))
+        .args(LOGS.map(|name| state_dir.join(name)))
         .stderr(Stdio::null());
     let mut finish = Command::new(binaries.join("clusterctl"));
     finish.args(["container", "finish"]);
@@ -65,7 +72,9 @@ fn configure(state_dir: &Path) -> Result<(), CliError> {
         data_dir: Some(Path::new(VOLUME).join("main")),
         ..HostArgs::default()
     };
-    let (name, members) = (host::member_name(&args)?, environment::members()?);
+    let members = environment::members()?;
+    let name = host::member_name(&args)
+        .map_err(|it| usage(it.message.replace("--name", "MATRIARCH_NAME")))?;
     let own = members.iter().find(|it| it.name == name).ok_or_else(|| {
         usage(format!(
             "MATRIARCH_MEMBERS does not list {name}; set MATRIARCH_NAME or the container's host name"
@@ -103,12 +112,17 @@ fn configure(state_dir: &Path) -> Result<(), CliError> {
 }
 
 fn database(args: &HostArgs) -> Result<Database, CliError> {
-    // An image for a major upgrade has two versions.
+    // An image for a major upgrade has two versions. From the older one, the daemon finds the newer.
+    let installed = installation::packaged();
+    let oldest = installed
+        .iter()
+        .filter_map(|it| installation::major_in(it))
+        .min();
     let major = args
         .data_dir
         .as_deref()
         .and_then(|it| installation::data_major(it).ok());
-    let mut database = init::new_database(Postgres::find(args, major)?);
+    let mut database = init::new_database(Postgres::find(args, major.or(oldest))?);
     database.keys = Table::from_iter([("superuser".to_owned(), environment::user().into())]);
     Ok(database)
 }
