@@ -14,10 +14,32 @@ const PASSWORD: &str = "it-is:a-secret";
 const UP: &str = "podman-compose up -d";
 const LIMIT: Duration = Duration::from_secs(120);
 
-type Step = fn(&Deployment) -> Result<()>;
+type Step = (&'static str, fn(&Deployment) -> Result<()>);
 
 #[test]
-fn the_compose_cluster_loses_no_row() -> Result<()> {
+fn no_row_is_lost_when_containers_are_killed_or_recreated() -> Result<()> {
+    run_under_load(&[
+        ("start", starts_with_backups_and_logs),
+        ("kill", kill),
+        ("down and up", down_and_up),
+    ])
+}
+
+#[test]
+fn no_row_is_lost_when_containers_are_paused_cut_off_emptied_or_updated() -> Result<()> {
+    run_under_load(&[
+        ("start", starts_with_backups_and_logs),
+        ("pooler on members", members_run_their_own_poolers),
+        ("pause", pause),
+        ("disconnect", disconnect),
+        ("lost volume", first_member_loses_its_volume),
+        ("image update", update_the_image),
+        ("stop and start", stop_and_start),
+        ("restore", restore_a_table),
+    ])
+}
+
+fn run_under_load(steps: &[Step]) -> Result<()> {
     let compose = Compose::prepare()?;
     Runbook::read("../README.md")?.require_text(UP)?;
     compose.sh(&format!(
@@ -39,17 +61,6 @@ fn the_compose_cluster_loses_no_row() -> Result<()> {
     };
     let writers = Writers::start(compose.runtime.handle(), &options);
     let deployment = Deployment { compose, writers };
-    let steps: [(&str, Step); 9] = [
-        ("start", starts_with_backups_and_logs),
-        ("pooler on members", members_run_their_own_poolers),
-        ("kill", kill),
-        ("pause", pause),
-        ("disconnect", disconnect),
-        ("lost volume", first_member_loses_its_volume),
-        ("down and up", down_and_up),
-        ("image update", update_the_image),
-        ("restore", restore_a_table),
-    ];
     for (name, step) in steps {
         let (began, from) = (Instant::now(), clock());
         let result = step(&deployment).and_then(|()| deployment.settle());
@@ -214,6 +225,12 @@ fn down_and_up(it: &Deployment) -> Result<()> {
     it.compose
         .sh(&format!("podman-compose down; {UP}"))
         .map(drop)
+}
+
+fn stop_and_start(it: &Deployment) -> Result<()> {
+    it.compose.exec("db1", "clusterctl stop --yes")?;
+    down_and_up(it)?;
+    it.await_output("", || it.compose.exec("db1", "clusterctl start"))
 }
 
 fn update_the_image(it: &Deployment) -> Result<()> {
