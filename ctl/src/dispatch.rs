@@ -61,7 +61,7 @@ pub async fn run(arguments: Arguments) -> Result<(), CliError> {
         Command::Init(args) => return Box::pin(installer::init(&global, args)).await,
         Command::Join(args) => return Box::pin(join::run(&global, args)).await,
         Command::Unmanage(args) => return Box::pin(unmanage::run(&global, args)).await,
-        Command::Container(args) => return Box::pin(installer::container::run(args)).await,
+        Command::Container(args) => return Box::pin(crate::container::run(args)).await,
         Command::Local(args) => return local::run(&global, args).await,
         Command::Endpoint(args) => {
             return Box::pin(endpoint::commands::run(global, args)).await;

@@ -15,6 +15,7 @@ macro_rules! eprintln {
 pub mod cli;
 pub mod client;
 pub mod completions;
+pub mod container;
 pub mod context;
 pub mod demo;
 pub mod dispatch;

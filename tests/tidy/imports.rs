@@ -19,7 +19,7 @@ const LAYERS: &[(&str, &str)] = &[
     ),
     (
         "ctl/src",
-        "terminal exit units help_entry options client output context request local_daemon host features+installer demo cli completions dispatch",
+        "terminal exit units help_entry options client output context request local_daemon host features+installer container demo cli completions dispatch",
     ),
 ];
 

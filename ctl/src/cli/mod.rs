@@ -196,5 +196,5 @@ pub enum Command {
     Demo(demo::args::Demo),
     /// Run a member or a pooler in the container image
     #[command(subcommand, hide = true)]
-    Container(installer::container::ContainerCommand),
+    Container(crate::container::ContainerCommand),
 }

@@ -2,10 +2,8 @@
 //! adds this host to a cluster. `init --follow` creates a cluster as the passive site of another.
 //! `init --restore` creates one from a backup repository.
 //! `unmanage` returns a host to stock PostgreSQL or Patroni.
-//! `container` is what the container image runs.
 
 pub mod args;
-pub mod container;
 mod follow;
 pub mod import_patroni;
 pub mod init;

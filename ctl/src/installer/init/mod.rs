@@ -1,7 +1,7 @@
 //! `init`: creates a cluster whose only member is this host, and prints how to add others.
 
 pub(super) mod adopt;
-pub(super) mod clients;
+pub(crate) mod clients;
 mod sandbox;
 
 use std::fmt::Write as _;
@@ -216,7 +216,7 @@ async fn configure(
     Ok(name)
 }
 
-pub(super) fn new_database(postgres: Postgres) -> Database {
+pub(crate) fn new_database(postgres: Postgres) -> Database {
     let mut hba = vec!["local all all peer".to_owned()];
     hba.extend(["127.0.0.1/32", "::1/128"].map(|it| format!("host all all {it} scram-sha-256")));
     let mut keys = toml::Table::new();

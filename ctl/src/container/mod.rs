@@ -12,7 +12,6 @@ use std::time::Duration;
 
 use clap::Subcommand;
 
-use super::join_string::{JoinString, Purpose};
 use crate::exit::{CliError, usage};
 use crate::features::endpoint::args::Attach;
 use crate::features::endpoint::attach::{self, Credentials};
@@ -20,6 +19,7 @@ use crate::features::endpoint::attachment::Login;
 use crate::features::status::args::Probe;
 use crate::features::status::probe;
 use crate::host::config::Existing;
+use crate::installer::join_string::{JoinString, Purpose};
 use environment::POOLER_STRING;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
