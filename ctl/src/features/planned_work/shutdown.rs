@@ -108,6 +108,7 @@ pub async fn start(context: &Context, args: &WholeCluster) -> Result<(), CliErro
     };
     if !args.change.dry_run {
         // The hosts may still be booting.
+        eprintln!("Waiting for a majority of the members.");
         wait::until(context, deadline.remaining(), |status| {
             let lacks_quorum = status.is_stale() || status.raft_leader().is_none();
             Vec::from_iter(lacks_quorum.then(|| "a majority of the members".to_owned()))
@@ -123,7 +124,7 @@ pub async fn start(context: &Context, args: &WholeCluster) -> Result<(), CliErro
         .change(None, message, PlannedClient::start_cluster)
         .await?;
     if args.change.dry_run {
-        let text = "Would start PostgreSQL on every reachable member.\nNothing was changed.";
+        let text = "Would start the cluster, if it is stopped.\nNothing was changed.";
         return write(context, text);
     }
     let status = wait::until(context, deadline.remaining(), |status| {

@@ -23,8 +23,7 @@ pub async fn log(context: &Context, name: &str, lines: usize) -> Result<(), CliE
     let member = Box::pin(find(context, Some(name))).await?;
     let lines = u32::try_from(lines).unwrap_or(u32::MAX);
     let request = v1::GetServerLogRequest { lines };
-    let reply = Box::pin(member.call(request, DiagnosticsClient::get_server_log)).await;
-    let reply = reply.map_err(explain_old_release)?;
+    let reply = Box::pin(member.call(request, DiagnosticsClient::get_server_log)).await?;
     if reply.is_cut {
         eprintln!(
             "clusterctl: note: only the last {} lines fit in a reply; for more, run `clusterctl logs` on {name}",
@@ -45,8 +44,7 @@ pub async fn sessions(context: &Context, args: &Sessions) -> Result<(), CliError
         Box::pin(member.call(request, DiagnosticsClient::list_statements)).await
     } else {
         Box::pin(member.call(request, DiagnosticsClient::list_sessions)).await
-    };
-    let reply = reply.map_err(explain_old_release)?;
+    }?;
     context.write(&render(&member.name, &reply, context.paint))
 }
 
@@ -54,17 +52,12 @@ pub async fn sessions(context: &Context, args: &Sessions) -> Result<(), CliError
 async fn find(context: &Context, name: Option<&str>) -> Result<Member, CliError> {
     let status = context.client.topology().await?;
     let name = name.or(status.primary());
-    let name = name.ok_or_else(|| refused("there is no primary; choose a server with --member"))?;
+    let name = name.ok_or_else(|| {
+        refused("there is no primary (see `clusterctl status`); choose a standby with --member")
+    })?;
     let mut members = Member::all(&context.client, &status).into_iter();
     let found = members.find(|member| member.name == name);
     found.ok_or_else(|| refused(format!("{name} is not a member; see `clusterctl list`")))
-}
-
-fn explain_old_release(mut error: CliError) -> CliError {
-    if error.message.ends_with("Unsupported method") {
-        error.message += "; upgrade clusterd on that member";
-    }
-    error
 }
 
 /// Renders the sessions of `member`.

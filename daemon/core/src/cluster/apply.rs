@@ -237,7 +237,7 @@ fn dispatch(
         Command::RecordOutage { epoch, outage_ms } => {
             Ok(failover::apply::record_outage(state, *epoch, *outage_ms))
         }
-        Command::RequestScrub { by } => Ok(scrubs::apply::request_scrub(state, at, by)),
+        Command::RequestScrub { by } => scrubs::apply::request_scrub(state, at, by),
         Command::RecordCorruption { member, detail } => {
             scrubs::apply::record(state, at, member, detail)
         }

@@ -87,7 +87,7 @@ fn a_lasting_silence_and_its_end_are_recorded_once() {
     silence(&mut fixture, "c", 0);
     assert_eq!(
         record(&mut fixture, 780),
-        ["member-returned c is back after 12 min"]
+        ["member-returned c is back after at least 12 min"]
     );
 }
 
@@ -115,7 +115,7 @@ fn a_reboot_is_named_however_long_it_took() {
     boot(&mut fixture, "b", "third");
     assert_eq!(
         record(&mut fixture, 780),
-        ["member-rebooted b is back after 12 min; its host was rebooted"]
+        ["member-rebooted b is back after at least 12 min; its host was rebooted"]
     );
 }
 

@@ -49,7 +49,8 @@ pub(crate) fn apply(
     Ok(Applied::Changed)
 }
 
-/// The entry for a change. The first boot that is seen has none.
+/// The entry for a change. The first boot that is seen has none. An absence counts only from when a
+/// leader began to wait, which is later after a shutdown of all hosts.
 fn event(before: &Presence, now: &Presence, unix_ms: u64) -> Option<(EventKind, String)> {
     let age = |since: u64| format_duration(unix_ms.saturating_sub(since));
     if let Some(since) = now.lost_unix_ms {
@@ -63,10 +64,13 @@ fn event(before: &Presence, now: &Presence, unix_ms: u64) -> Option<(EventKind, 
             EventKind::MemberRebooted,
             "its host was rebooted".to_owned(),
         )),
-        (Some(age), false) => Some((EventKind::MemberReturned, format!("is back after {age}"))),
+        (Some(age), false) => Some((
+            EventKind::MemberReturned,
+            format!("is back after at least {age}"),
+        )),
         (Some(age), true) => Some((
             EventKind::MemberRebooted,
-            format!("is back after {age}; its host was rebooted"),
+            format!("is back after at least {age}; its host was rebooted"),
         )),
     }
 }

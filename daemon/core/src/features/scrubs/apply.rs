@@ -5,10 +5,19 @@ use crate::cluster::context::{Applied, EntryContext, record_history, require_dat
 use crate::cluster::state::ClusterState;
 use crate::features::history::entry::EventKind;
 
-pub(crate) fn request_scrub(state: &mut ClusterState, at: EntryContext, by: &str) -> Applied {
+pub(crate) fn request_scrub(
+    state: &mut ClusterState,
+    at: EntryContext,
+    by: &str,
+) -> Result<Applied, Rejected> {
+    if state.shutdown.is_some() {
+        return Err(Rejected::Refused(
+            "the cluster is stopped; run `clusterctl start`".to_owned(),
+        ));
+    }
     state.integrity.requested = Some(at.index);
     record_history(state, at, EventKind::ScrubRequested, None, by.to_owned()).by(by);
-    Applied::Changed
+    Ok(Applied::Changed)
 }
 
 pub(crate) fn record(

@@ -55,6 +55,8 @@ fn a_stop_needs_a_primary_and_both_commands_can_be_repeated() {
     assert!(stop().feature_version() > OLDEST);
     let mut state = stopping();
     assert_eq!(commit(&mut state, stop()), Ok(Applied::Unchanged));
+    let scrub = Command::RequestScrub { by: String::new() };
+    assert!(commit(&mut state, scrub).is_err(), "no server could run it");
     must_apply(&mut state, Command::Pause { by: String::new() });
     assert!(commit(&mut state, start()).is_err(), "it is paused");
     must_apply(&mut state, Command::Resume { by: String::new() });
