@@ -44,8 +44,11 @@ fn servers_that_fail_every_login_are_replaced_or_restarted() -> Result<()> {
     }
     wait_check(&cluster, new, "/primary", 503)?;
     wait_status(&cluster, "could not open shared memory segment", true)?;
-    let last = cluster.wait_other_primary(new, 2 * WAIT_TIMEOUT)?;
-    cluster.sql(last, "DROP TABLE t")?;
+    // A restart repairs the former primary, which is promoted again if no standby can catch up.
+    eventually("a new client commits", || {
+        let last = cluster.wait_primary(2 * WAIT_TIMEOUT)?;
+        cluster.sql(last, "INSERT INTO t DEFAULT VALUES").map(drop)
+    })?;
     cluster.wait_replicating(2 * WAIT_TIMEOUT)?;
     cluster.finish()
 }
