@@ -17,7 +17,7 @@ pub const FOLDER: &str = "rpm";
 /// Signs the packages, copies them to `folder`, and adds the signed index.
 ///
 /// A signature changes the file. The originals are signed so that the caller can keep them: signing
-/// anew for each release would invalidate the checksums in the indexes that hosts have cached.
+/// again for each release would invalidate the checksums in the indexes that hosts have cached.
 pub fn make(packages: &[PathBuf], folder: &Path, signer: &Signer) -> Result<()> {
     for package in packages {
         signer.sign_rpm(package)?;
