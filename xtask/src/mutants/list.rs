@@ -222,6 +222,10 @@ pub const ROWS: &[Row] = &[
         "mutants::a_strict_cluster_that_degrades_is_caught",
     ),
     schedules(
+        "FinalWalNotCompared",
+        "runner::shutdown::a_start_without_the_final_wal_is_caught",
+    ),
+    schedules(
         "FinalPositionNotChecked",
         "sites::mutants::an_unchecked_final_position_is_caught",
     ),

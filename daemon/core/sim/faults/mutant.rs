@@ -4,6 +4,7 @@
 use std::rc::Rc;
 
 use cluster_core::base::durability::Mode;
+use cluster_core::features::planned_work::commands::ShutdownCommand;
 use cluster_core::features::sites::commands::SiteCommand;
 use cluster_core::features::sites::state::DemotionStage;
 use cluster_core::{Applied, ClusterState, Command, Lsn, Phase, Rejected, StampedCommand, apply};
@@ -60,6 +61,8 @@ pub enum Mutant {
     LeaseReplacesBlocking,
     /// `strict` mode drops its last synchronous standbys, as `sync` mode does.
     StrictDegrades,
+    /// After a stop of the whole cluster, any member counts as having the primary's last WAL.
+    FinalWalNotCompared,
     /// A site is demoted although the other one may lack its final WAL position.
     FinalPositionNotChecked,
     /// A handoff promotes a member that may lack the confirmed WAL.
@@ -180,6 +183,11 @@ impl World {
                 .reserved_timeline
                 .max(Some(state.ledger.highest()));
             grant.timeline = highest?.next();
+        }
+        if let Command::Shutdown(ShutdownCommand::Checked { wal: Some(wal), .. }) = &mut command
+            && self.mutant == Mutant::FinalWalNotCompared
+        {
+            wal.end.lsn = Lsn::ZERO;
         }
         let Command::Site(inner) = &mut command else {
             return Some(command);

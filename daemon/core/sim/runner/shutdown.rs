@@ -14,8 +14,11 @@ use crate::runner::kinds::Kind;
 use crate::world::network::{MS, SECOND};
 use crate::world::{Setup, World};
 
-/// A healthy cluster that has just been asked to stop, and its primary.
-fn stopping(seed: u64, (databases, witnesses, k): (usize, usize, u32)) -> (World, usize) {
+/// The number of databases, witnesses and synchronous standbys.
+type Shape = (usize, usize, u32);
+
+/// A healthy cluster, and its primary.
+fn serving(seed: u64, (databases, witnesses, k): Shape, mutant: Mutant) -> (World, usize) {
     let setup = Setup {
         kind: Kind::SYNC,
         preset: Preset::Lan,
@@ -24,7 +27,7 @@ fn stopping(seed: u64, (databases, witnesses, k): (usize, usize, u32)) -> (World
         k,
         ..Setup::default()
     };
-    let mut world = World::new(seed, &setup, Mutant::None);
+    let mut world = World::new(seed, &setup, mutant);
     world.must_become_healthy();
     // The daemon records this by itself. Without it, the commands would need every member.
     let members = world.log.newest().members.values();
@@ -34,9 +37,19 @@ fn stopping(seed: u64, (databases, witnesses, k): (usize, usize, u32)) -> (World
     world.run_until(world.now + 10 * SECOND);
     world.trace = Some(Vec::new());
     let primary = world.open_primary().expect("a primary");
+    (world, primary)
+}
+
+fn request_stop(world: &mut World) {
     let by = "operator".to_owned();
     let is_sent = world.operator(Command::Shutdown(ShutdownCommand::Stop { by }));
-    require(&world, is_sent, "the stop is proposed");
+    require(world, is_sent, "the stop is proposed");
+}
+
+/// A healthy cluster that has just been asked to stop, and its primary.
+fn stopping(seed: u64, shape: Shape) -> (World, usize) {
+    let (mut world, primary) = serving(seed, shape, Mutant::None);
+    request_stop(&mut world);
     (world, primary)
 }
 
@@ -64,12 +77,16 @@ fn lose_host(world: &mut World, node: usize) {
     });
 }
 
-/// Starts the cluster, and then the hosts that are still down. The world checks every acknowledged commit.
-fn require_start(world: &mut World) {
+fn request_start(world: &mut World) {
     let by = "operator".to_owned();
     world.operator(Command::Shutdown(ShutdownCommand::Start { by }));
     // This includes the wait for a former primary with unlogged tables.
     world.run_until(world.now + 80 * SECOND);
+}
+
+/// Starts the cluster, and then the hosts that are still down. The world checks every acknowledged commit.
+fn require_start(world: &mut World) {
+    request_start(world);
     require(world, world.open_primary().is_some(), "a primary is open");
     (0..world.nodes.len()).for_each(|node| world.start_host(node));
     world.must_become_healthy();
@@ -106,4 +123,37 @@ fn a_stop_completes_although_a_host_is_lost_half_way() {
         require_stopped(&mut world);
         require_start(&mut world);
     }
+}
+
+/// Asks a witness and a standby that missed the last commits to start the cluster.
+fn started_without_the_final_wal(mutant: Mutant) -> World {
+    let (mut world, primary) = serving(1, (2, 1, 1), mutant);
+    let standby = 1 - primary;
+    lose_host(&mut world, standby);
+    world.run_until(world.now + 30 * SECOND);
+    request_stop(&mut world);
+    require_stopped(&mut world);
+    lose_host(&mut world, primary);
+    world.start_host(standby);
+    require_stopped(&mut world);
+    request_start(&mut world);
+    world
+}
+
+#[test]
+fn a_majority_without_the_final_wal_waits_for_it() {
+    let mut world = started_without_the_final_wal(Mutant::None);
+    require(&world, world.open_primary().is_none(), "no primary is open");
+    (0..world.nodes.len()).for_each(|node| world.start_host(node));
+    world.must_become_healthy();
+    require(&world, true, "the cluster is healthy");
+}
+
+#[test]
+fn a_start_without_the_final_wal_is_caught() {
+    let world = started_without_the_final_wal(Mutant::FinalWalNotCompared);
+    let is_loss = |text: &&String| text.contains("S5:") || text.contains("S6:");
+    let loss = world.violations.iter().find(is_loss);
+    let loss = loss.unwrap_or_else(|| panic!("no commit is lost: {:?}", world.violations));
+    println!("FinalWalNotCompared is caught by {loss:.100}");
 }
