@@ -11,6 +11,7 @@ use cluster_proto::v1;
 use serde_json::json;
 
 use super::records::{self, Records};
+use crate::client::is_stopped;
 use crate::context::Context;
 use crate::exit::CliError;
 use crate::features::status::jobs;
@@ -203,7 +204,14 @@ fn describe_range(status: &v1::Status, start: &str, now: u64) -> String {
     }
     let mut audit = status.audit.iter();
     let is_audited = audit.all(|audit| audit.failure.is_empty() && audit.problems.is_empty());
+    // Without a primary, this objective is measured only after a stop that archived everything.
+    let mut objectives = status.objectives.iter();
+    let is_complete = is_stopped(status)
+        && status.standby_cluster.is_none()
+        && objectives.any(|it| it.name == "rpo-archive" && it.measured_ms.is_some());
     match archive.and_then(|archive| archive.recoverable_unix_ms) {
+        _ if is_complete && is_audited => format!("any point from {start} until the stop"),
+        _ if is_complete => format!("UNCERTAIN since {start}"),
         Some(_) if is_working && !is_audited => format!("UNCERTAIN since {start}"),
         Some(end) if is_working && now.saturating_sub(end) < RECENT_ARCHIVING_MS => {
             format!("any point since {start}")

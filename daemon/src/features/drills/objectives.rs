@@ -6,7 +6,7 @@ use cluster_core::base::lease::BootTime;
 use cluster_core::features::backups::state::job::JobKind;
 use cluster_core::features::drills::objectives::{self, Objective, ObjectiveStatus};
 use cluster_core::features::sites::status::SiteLag;
-use cluster_core::features::status::jobs::reported;
+use cluster_core::features::status::jobs::{is_archived_at_stop, reported};
 use cluster_host::clock::millis;
 use cluster_proto::v1;
 
@@ -22,7 +22,10 @@ pub fn evaluate(local_status: &LocalStatus, now: BootTime, wall: Duration) -> Ve
     let members = topology::members(local_status, now);
     let primary = topology::writable_primary(local_status, &members);
     let archive = primary.and_then(|facts| facts.report?.health.backups.archive.as_ref());
-    let recoverable = archive.and_then(|archive| archive.recoverable_unix_ms);
+    let recoverable = match local_status.with_view(now, is_archived_at_stop) {
+        true => Some(millis(wall)),
+        false => archive.and_then(|archive| archive.recoverable_unix_ms),
+    };
     let verified = local_status.with_view(now, |view| reported(view, JobKind::Verification, ""));
     objectives::objectives(
         &local_status.state,

@@ -11,6 +11,7 @@ use crate::features::backups::state::job::{JobFailure, JobKind, JobRecord};
 use crate::features::backups::state::run::RunKind;
 use crate::features::drills::leader::{scheduled_since, window_of};
 use crate::features::drills::state::{DrillKind, DrillOutcome};
+use crate::features::planned_work::state::shutdown::Shutdown;
 use crate::features::settings::values::Settings;
 use crate::features::snapshots::state::Stage;
 use crate::legacy::stored_text::is_cancellation;
@@ -39,7 +40,8 @@ pub struct Job {
 pub enum JobState {
     /// It has succeeded and is up to date.
     Ok,
-    /// It is not late, but has never succeeded, or has verified only backups that are gone.
+    /// It is not late, but has never succeeded, has verified only backups that are gone, or awaits
+    /// the check of a stop.
     Pending,
     /// It does not run in the site's current role, or in a restored copy without a repository.
     Inactive,
@@ -84,12 +86,17 @@ impl Job {
 /// Every job that is configured or has run. `now` is in Unix milliseconds.
 pub fn jobs(view: &ClusterView, now: u64) -> Vec<Job> {
     let state = view.state;
-    let primary = state.granted().and_then(|epoch| view.fresh(&epoch.holder));
+    let primary = primary_report(view);
     let leader = state
         .member_of(view.me)
         .and_then(|(name, _)| view.fresh(name));
     let mut of_primary = Vec::from_iter(archive(view, primary));
     of_primary.extend(declared(view, JobKind::ArchiveCommand, primary));
+    if let Some(outcome) = archiving_at_stop(state).filter(|it| *it != JobState::Ok) {
+        for job in of_primary.iter_mut().filter(|job| !job.is_failing()) {
+            job.state = outcome.clone();
+        }
+    }
     of_primary.extend(
         RunKind::ALL
             .into_iter()
@@ -109,6 +116,30 @@ pub fn jobs(view: &ClusterView, now: u64) -> Vec<Job> {
         )
         .chain(declared(view, JobKind::Webhook, leader))
         .collect()
+}
+
+/// The report of the primary, or of the last one while the cluster is stopped.
+fn primary_report<'a>(view: &'a ClusterView) -> Option<&'a MemberReport> {
+    let epoch = view.state.granted().or(view.state.stopped_epoch())?;
+    view.fresh(&epoch.holder)
+}
+
+/// What the check of a stop found about the last WAL. No running archiver can report that.
+fn archiving_at_stop(state: &ClusterState) -> Option<JobState> {
+    let (ended, shutdown) = (state.stopped_epoch()?, state.shutdown.as_ref()?);
+    Some(match &shutdown.problem {
+        Some(why) if state.final_wal.is_none() || why.contains(Shutdown::UNARCHIVED) => {
+            JobState::Failing(JobFailure::on(&ended.holder, why))
+        }
+        _ if state.stops_standbys() => JobState::Ok,
+        _ => JobState::Pending,
+    })
+}
+
+/// Whether the cluster is stopped, and the repository has every commit.
+pub fn is_archived_at_stop(view: &ClusterView) -> bool {
+    archiving_at_stop(view.state) == Some(JobState::Ok)
+        && archive(view, primary_report(view)).is_some_and(|job| !job.is_failing())
 }
 
 /// Old reports count too, so that a job does not disappear with an unreachable member.

@@ -10,6 +10,7 @@ use super::server_state::ServerState;
 use super::{job_findings, member_findings};
 use crate::base::MemberName;
 use crate::base::finding::{Code, Finding};
+use crate::features::planned_work::state::shutdown::Shutdown;
 use crate::features::{backups, drills, sites};
 
 /// The verdict, with a sentence that says how the cluster serves its clients, or why it does not.
@@ -29,7 +30,7 @@ pub fn summarize(evidence: &Evidence, further: Vec<Finding>, routine: &Routine) 
         Service::Down("it is dissolved".to_owned())
     } else if let Some(found) = stopped(evidence) {
         findings.push(found);
-        Service::Down("the cluster is stopped on purpose".to_owned())
+        Service::Down(Shutdown::HEADLINE.to_owned())
     } else {
         let service = service(evidence, &mut findings);
         member_findings::collect(evidence, &mut findings);

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use cluster_core::base::durability::Mode;
 use cluster_core::cluster::feature_version::{OLDEST, SHUTDOWN};
+use cluster_core::features::backups::state::job::JobKind;
 use cluster_core::features::planned_work::commands::ShutdownCommand;
+use cluster_core::features::status::jobs::{JobState, is_archived_at_stop, jobs};
 use cluster_core::{
     Action, Applied, Cause, ChangeKind, ClusterState, Command, Epoch, Lsn, PostgresStatus, Verdict,
 };
@@ -141,6 +143,36 @@ fn the_check_names_what_is_missing() {
     );
     assert!(problem(|it| it.report("a").postgres = crashed()).contains("clean shutdown"));
     assert!(problem(|it| lose(it, "a")).contains("clean shutdown"));
+}
+
+#[test]
+fn the_archive_job_shows_the_result_of_the_check() {
+    let archiving = |fixture: &Fixture| {
+        fixture.with_view(&[], |view| {
+            let mut all = jobs(view, 0).into_iter();
+            let job = all.find(|it| it.kind == JobKind::Archive).expect("a job");
+            (job.state, is_archived_at_stop(view))
+        })
+    };
+    let checked = |fault: fn(&mut Fixture)| {
+        let mut fixture = after_primary();
+        for member in ["a", "b", "c"] {
+            fixture.report(member).health.backups.has_repository = true;
+        }
+        assert_eq!(archiving(&fixture), (JobState::Pending, false));
+        fault(&mut fixture);
+        advance(&mut fixture);
+        archiving(&fixture)
+    };
+    std::assert_matches!(checked(|_| ()), (JobState::Ok | JobState::Pending, true));
+    let faults: [fn(&mut Fixture); 3] = [
+        |it| it.report("a").health.backups.final_archiving = Some((Epoch(1), false)),
+        |it| it.report("a").health.backups.has_repository = false,
+        |it| lose(it, "a"),
+    ];
+    for fault in faults {
+        std::assert_matches!(checked(fault), (JobState::Failing(_), false));
+    }
 }
 
 #[test]

@@ -12,7 +12,7 @@ use crate::cluster::verdict::{Verdict, propose};
 use crate::cluster::view::ClusterView;
 use crate::features::membership::absent::Absent;
 use crate::features::planned_work::commands::ShutdownCommand;
-use crate::features::planned_work::state::shutdown::{FinalWal, ShutdownStage};
+use crate::features::planned_work::state::shutdown::{FinalWal, Shutdown, ShutdownStage};
 
 /// How long a reachable member may make no progress towards its end of WAL, as in a major upgrade.
 const SEAL_LIMIT: Duration = Duration::from_secs(30);
@@ -129,7 +129,7 @@ fn problem_with(view: &ClusterView, ended: &EpochState, wal: &FinalWal) -> Optio
     for report in view.fresh_databases() {
         let is_behind = report.member == ended.holder && is_archived(view, ended) != Some(true);
         if is_behind || report.health.fails(Code::UnarchivedWal) {
-            problems.push(format!("{} has WAL that is not archived", report.member));
+            problems.push(format!("{} {}", report.member, Shutdown::UNARCHIVED));
         }
     }
     (!problems.is_empty()).then(|| problems.join("; "))

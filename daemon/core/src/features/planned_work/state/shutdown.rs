@@ -36,6 +36,12 @@ impl Shutdown {
     pub const VERIFIED: &'static str = "stopped";
     /// The same if the check has found a problem.
     pub const UNVERIFIED: &'static str = "stopped-unverified";
+    /// What follows a member's name in `problem`, which is stored, if its WAL is not archived.
+    pub const UNARCHIVED: &'static str = "has WAL that is not archived";
+    /// The headline of a stopped cluster's status. Clients without a role recognize it by this.
+    pub const HEADLINE: &'static str = "the cluster is stopped on purpose";
+    /// The answer to a request that needs a running server.
+    pub const REFUSAL: &'static str = "the cluster is stopped; run `clusterctl start`";
 }
 
 /// The end of the WAL of a primary that was shut down cleanly and has released its epoch.
