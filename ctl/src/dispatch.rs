@@ -5,7 +5,8 @@ use cluster_host::clock::now_unix_ms;
 use crate::cli::{Arguments, Command};
 use crate::context::Context;
 use crate::exit::CliError;
-use crate::features::drills::args::DrCommand;
+use crate::features::backups::args::BackupCommand;
+use crate::features::drills::args::{DrCommand, DrillCommand};
 use crate::features::endpoint::{self, info, query};
 use crate::features::history::args::Events;
 use crate::features::history::{events, list};
@@ -44,6 +45,24 @@ fn shows_current_state(command: &Command) -> bool {
     )
 }
 
+/// Whether the command can do nothing without a running PostgreSQL server.
+fn needs_server(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::Query(_)
+            | Command::Sessions(_)
+            | Command::Switchover(_)
+            | Command::Failover(_)
+            | Command::Restart(_)
+            | Command::Reinit(_)
+            | Command::DemoteCluster(_)
+            | Command::PromoteCluster(_)
+            | Command::Backup(BackupCommand::Create(_) | BackupCommand::Enable(_))
+            | Command::Snapshot(SnapshotCommand::Create(_))
+            | Command::Dr(DrCommand::Drill(DrillCommand::Failover(_)))
+    )
+}
+
 /// Runs the command.
 ///
 /// # Errors
@@ -77,6 +96,9 @@ pub async fn run(arguments: Arguments) -> Result<(), CliError> {
     let mut context = Context::new(global)?;
     if shows_current_state(&command) {
         context.client.confirm_outages();
+    }
+    if needs_server(&command) {
+        context.client.require_server();
     }
     match command {
         Command::List(args) => {

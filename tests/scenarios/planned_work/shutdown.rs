@@ -11,6 +11,32 @@ fn status(cluster: &Cluster) -> Result<String> {
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
+/// Commands and metrics name the stop, and do not take it for a fault.
+fn require_stop_is_named(cluster: &Cluster, member: usize) -> Result<()> {
+    for command in [
+        &["query", "--command", "SELECT 1"][..],
+        &["backup", "create"],
+        &["wait", "--healthy", "--timeout", "1s"],
+    ] {
+        let error = cluster.ctl(command).err().map(|it| format!("{it:#}"));
+        let text = error.unwrap_or_default();
+        ensure!(
+            text.contains("the cluster is stopped") && text.contains("`clusterctl start`"),
+            "{command:?}: {text}"
+        );
+    }
+    let output = orphans::output(&mut cluster.ctl_command(&["dr", "status"])?)?;
+    let text = String::from_utf8_lossy(&output.stdout);
+    ensure!(
+        text.contains("latest commit known to be archived") && !text.contains("unknown end"),
+        "{text}"
+    );
+    let metrics = cluster.get(member, "/metrics")?.body;
+    let is_flag = |line: &str| line.starts_with("clusterd_stopped") && line.ends_with(" 1");
+    ensure!(metrics.lines().any(is_flag), "{metrics}");
+    Ok(())
+}
+
 /// Stops the cluster, cuts the power, and starts it with the members in `back`.
 fn weekend(cluster: &mut Cluster, back: &[usize]) -> Result<()> {
     let report = cluster.ctl(&["stop", "--yes", "--reason", "weekend"])?;
@@ -25,6 +51,9 @@ fn weekend(cluster: &mut Cluster, back: &[usize]) -> Result<()> {
         let text = status(cluster)?;
         ensure!(text.contains("stopped on purpose"), "{text}");
         Ok(())
+    })?;
+    eventually("answers that name the stop", || {
+        require_stop_is_named(cluster, back[0])
     })?;
     for member in back {
         ensure!(cluster.sql(*member, "SELECT 1").is_err(), "a server runs");

@@ -7,12 +7,13 @@ use cluster_core::features::endpoint::dsn::{Dsn, Target};
 use cluster_core::features::endpoint::state::setting::{
     AddressKind, Endpoint, InvalidEndpoint, SharedAddress,
 };
+use cluster_core::features::planned_work::state::shutdown::Shutdown;
 use cluster_proto::v1::{self, poolers_client::PoolersClient};
 use tokio::time::Instant;
 
 use super::args::{DisableEndpoint, EnableEndpoint};
 use crate::client::follow::{Deadline, Progress, follow};
-use crate::client::{Client, absent};
+use crate::client::{Client, absent, require_started};
 use crate::context::Context;
 use crate::exit::{CliError, ExitKind};
 use crate::features::settings;
@@ -46,6 +47,7 @@ pub(super) async fn enable(context: &Context, args: &EnableEndpoint) -> Result<(
     let usage = |error: InvalidEndpoint| CliError::new(ExitKind::Usage, error.for_flags());
     // An invalid option is reported whatever the state of the cluster.
     with_options(None, args).map_err(usage)?;
+    require_started(&context.client.topology().await?)?;
     let current = fetch(&context.client).await?.setting;
     let endpoint = current
         .map(|text| text.parse())
@@ -218,6 +220,9 @@ pub(super) fn warn_or_ask(yes: bool, command: &str, consequence: &str) -> Result
 
 /// What keeps the setting from being in effect.
 fn unmet(status: &v1::EndpointStatus) -> Option<String> {
+    if status.members.iter().any(|it| it.state == "stopped") {
+        return Some(Shutdown::REFUSAL.to_owned());
+    }
     let members = status.members.iter();
     let members = members
         .filter(|member| !["serving", "standing by", "off"].contains(&member.state.as_str()));

@@ -25,6 +25,7 @@ pub(super) async fn restore(context: &Context, args: &Restore) -> Result<(), Cli
         ));
     }
     let status = context.status().await?;
+    crate::client::require_started(&status)?;
     let Some(primary) = status.members.iter().find(|member| member.is_primary()) else {
         return Err(CliError::new(
             ExitKind::Refused,

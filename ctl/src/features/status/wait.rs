@@ -8,6 +8,7 @@ use tokio::time::Instant;
 
 use super::args::Wait;
 use crate::client::follow::{Deadline, Progress, follow};
+use crate::client::is_stopped;
 use crate::client::quorum::best_member;
 use crate::context::Context;
 use crate::exit::{CliError, ExitKind};
@@ -15,6 +16,8 @@ use crate::output::{Report, text};
 
 /// With less time left than this, the reports that are there decide.
 const REPORT_TIME: Duration = Duration::from_secs(1);
+/// What every condition waits for in a stopped cluster.
+const START: &str = "`clusterctl start`, because the cluster is stopped";
 
 /// Waits until all conditions hold, then prints the name of the primary.
 ///
@@ -23,7 +26,7 @@ const REPORT_TIME: Duration = Duration::from_secs(1);
 pub async fn run(context: &Context, wanted: &Wait) -> Result<(), CliError> {
     // This command changes nothing, so an error of the read itself keeps its exit code.
     let (mut was_answered, mut read_error) = (false, None);
-    let began = Instant::now();
+    let (began, mut has_named_stop) = (Instant::now(), false);
     let poll = async || {
         let age = began.elapsed();
         let result = check(context, |status| match unmet(status, wanted) {
@@ -33,6 +36,11 @@ pub async fn run(context: &Context, wanted: &Wait) -> Result<(), CliError> {
             missing => missing,
         })
         .await;
+        if !has_named_stop && matches!(&result, Ok(Progress::Waiting(text)) if text.contains(START))
+        {
+            eprintln!("Waiting for {START}.");
+            has_named_stop = true;
+        }
         was_answered |= result.is_ok();
         read_error = result.as_ref().err().cloned();
         result
@@ -100,6 +108,12 @@ pub fn unmet(status: &v1::Status, wanted: &Wait) -> Vec<String> {
     let mut missing = Vec::new();
     if status.is_stale() {
         missing.push("a member that has a quorum".to_owned());
+    }
+    let needs_server =
+        wanted.healthy || wanted.streaming || wanted.open || wanted.primary.is_some();
+    if needs_server && is_stopped(status) {
+        missing.push(START.to_owned());
+        return missing;
     }
     let is_open = status
         .reign

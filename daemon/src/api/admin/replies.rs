@@ -2,6 +2,7 @@
 
 use cluster_core::base::lease::BootTime;
 use cluster_core::features::planned_work::state::request::Step;
+use cluster_core::features::planned_work::state::shutdown::Shutdown;
 use cluster_core::{RequestId, RequestKind};
 use cluster_proto::v1;
 use tonic::{Response, Status};
@@ -35,6 +36,7 @@ pub(super) fn dsn(
     };
     let dsn = role.dsn(status, now).ok_or_else(|| match role {
         DsnRole::Endpoint => Status::failed_precondition("the endpoint's pooler is not enabled"),
+        _ if status.state.is_stopped() => Status::failed_precondition(Shutdown::REFUSAL),
         _ => Status::unavailable("no PostgreSQL server is available"),
     })?;
     Ok(Response::new(v1::Dsn {

@@ -121,7 +121,9 @@ fn describe(state: &ClusterState, report: Option<&MemberReport>, has_failed: boo
         (pooler, endpoint.has_pooler),
         (addresses, endpoint.has_direct_address()),
     ];
-    if has_failed {
+    if state.is_stopped() {
+        "stopped"
+    } else if has_failed {
         "failed"
     } else if !parts
         .iter()
