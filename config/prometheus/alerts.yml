@@ -11,7 +11,8 @@
 # Most rules use the one member that knows best: the Raft leader for reachability (a partitioned
 # member sees no others) and the primary for synchronous replication. `scope` is the cluster name,
 # `name` the scraped member, and `member` the member that a series describes. The durations assume a
-# 10 s scrape interval. Pausing the cluster silences no alerts.
+# 10 s scrape interval. Pausing the cluster silences no alerts. `clusterctl stop` silences those
+# that follow from it, if every scraped member knows of the stop, but not those about hosts.
 
 groups:
   - name: matriarch-scrape
@@ -56,6 +57,7 @@ groups:
         expr: >-
           max by (scope) (clusterd_serves_as_primary) == 0
           unless max by (scope) (patroni_standby_leader) == 1
+          unless on (scope) min by (scope) (clusterd_stopped) == 1
         for: 30s
         labels:
           severity: critical
@@ -212,6 +214,7 @@ groups:
           max by (scope, member, check) (
             clusterd_check_failed{check!~"quorum|primary|synchronous-standbys|daemon|postgres|data-volume"}
           ) == 1
+          unless on (scope) min by (scope) (clusterd_stopped) == 1
         for: 2m
         labels:
           severity: warning
@@ -278,6 +281,7 @@ groups:
           and on (scope, name) clusterd_probe_age_seconds{probe="data"}
           unless on (scope, name)
           label_replace(max by (scope, member) (clusterd_routine_work{kind="clone"}) == 1, "name", "$1", "member", "(.+)")
+          unless on (scope) min by (scope) (clusterd_stopped) == 1
         for: 5m
         labels:
           severity: warning
@@ -341,6 +345,7 @@ groups:
         expr: >-
           time() - patroni_xlog_replayed_timestamp > 120
           and patroni_xlog_replayed_timestamp > 0
+          unless on (scope) min by (scope) (clusterd_stopped) == 1
         for: 2m
         labels:
           severity: warning
@@ -475,7 +480,9 @@ groups:
       # After a failover or a daemon restart, the position is known once the next segment is
       # archived.
       - alert: MatriarchArchiveUnknown
-        expr: clusterd_archive_failing unless on (scope, name) clusterd_archive_lag_seconds
+        expr: >-
+          clusterd_archive_failing unless on (scope, name) clusterd_archive_lag_seconds
+          unless on (scope) min by (scope) (clusterd_stopped) == 1
         for: 10m
         labels:
           severity: warning
@@ -530,7 +537,9 @@ groups:
           runbook_url: objective-breached.md
 
       - alert: MatriarchBackupTooOld
-        expr: max by (scope) (clusterd_objective_breached{objective="backup-age"}) == 1
+        expr: >-
+          max by (scope) (clusterd_objective_breached{objective="backup-age"}) == 1
+          unless on (scope) min by (scope) (clusterd_stopped) == 1
         for: 1m
         labels:
           severity: warning
@@ -541,7 +550,9 @@ groups:
           runbook_url: objective-breached.md
 
       - alert: MatriarchProofTooOld
-        expr: max by (scope) (clusterd_objective_breached{objective="verification-age"}) == 1
+        expr: >-
+          max by (scope) (clusterd_objective_breached{objective="verification-age"}) == 1
+          unless on (scope) min by (scope) (clusterd_stopped) == 1
         for: 1m
         labels:
           severity: warning
@@ -593,7 +604,9 @@ groups:
       # A due backup starts within seconds once the previous one has finished. An hour allows for a
       # long failover or a long previous run. Nothing starts while the cluster is paused.
       - alert: MatriarchBackupOverdue
-        expr: time() - max by (scope) (clusterd_scheduled_backup_next_time) > 3600
+        expr: >-
+          time() - max by (scope) (clusterd_scheduled_backup_next_time) > 3600
+          unless on (scope) min by (scope) (clusterd_stopped) == 1
         for: 5m
         labels:
           severity: warning
@@ -605,7 +618,9 @@ groups:
           runbook_url: schedule-failed.md
 
       - alert: MatriarchVerificationOverdue
-        expr: time() - max by (scope) (clusterd_verification_next_time) > 3600
+        expr: >-
+          time() - max by (scope) (clusterd_verification_next_time) > 3600
+          unless on (scope) min by (scope) (clusterd_stopped) == 1
         for: 5m
         labels:
           severity: warning
@@ -645,7 +660,9 @@ groups:
 
       # Six failed audits in a row. Raise the threshold together with backup.audit_interval.
       - alert: MatriarchArchiveNotAudited
-        expr: time() - max by (scope) (clusterd_archive_audit_time) > 3600
+        expr: >-
+          time() - max by (scope) (clusterd_archive_audit_time) > 3600
+          unless on (scope) min by (scope) (clusterd_stopped) == 1
         for: 5m
         labels:
           severity: warning
@@ -658,7 +675,12 @@ groups:
 
       # Longer than the retries of a scheduled job, and than the delays of the more specific alerts.
       - alert: MatriarchJobNotSucceeding
-        expr: count by (scope, kind, target) (clusterd_job_last_success_time{state=~"failing|overdue"}) > 0
+        expr: >-
+          count by (scope, kind, target) (
+            clusterd_job_last_success_time{state="failing"}
+            or clusterd_job_last_success_time{state="overdue"}
+            unless on (scope) min by (scope) (clusterd_stopped) == 1
+          ) > 0
         for: 20m
         labels:
           severity: warning
@@ -748,6 +770,7 @@ groups:
           max by (scope) (clusterd_site_passive) == 1
           unless max by (scope) (clusterd_site_lag_seconds) <= 60
           unless max by (scope) (clusterd_site_replayed_commit_age_seconds) <= 600
+          unless on (scope) min by (scope) (clusterd_stopped) == 1
         for: 5m
         labels:
           severity: warning
@@ -823,3 +846,15 @@ groups:
             {{ $labels.scope }} has been paused for 30 minutes, so there is no automatic failover. The
             lease is still enforced.
           runbook_url: pause-or-pending-restart.md
+
+      # Stands in for the alerts that a planned stop silences.
+      - alert: MatriarchStopped
+        expr: min by (scope) (clusterd_stopped) == 1
+        for: 1m
+        labels:
+          severity: info
+        annotations:
+          summary: 'Cluster {{ $labels.scope }} is stopped on purpose'
+          description: >-
+            PostgreSQL stays stopped on every member of {{ $labels.scope }} until `clusterctl start`.
+          runbook_url: no-primary.md

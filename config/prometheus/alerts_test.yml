@@ -1372,3 +1372,43 @@ tests:
             value: 1
           - labels: '{alertname="MatriarchQuorumAtRisk"}'
             value: 1
+
+  # Member b learns of the stop, but not of the start after 30 minutes, which yields no primary.
+  - name: a planned stop
+    interval: 1m
+    input_series:
+      - series: 'up{job="clusterd",instance="a"}'
+        values: '1x40'
+      - series: 'clusterd_stopped{scope="main",name="a"}'
+        values: '1x30 0x10'
+      - series: 'clusterd_stopped{scope="main",name="b"}'
+        values: '1x40'
+      - series: 'clusterd_serves_as_primary{scope="main",name="a"}'
+        values: '0x40'
+      - series: 'patroni_postgres_running{scope="main",name="a"}'
+        values: '0x40'
+      - series: 'clusterd_probe_age_seconds{scope="main",name="a",probe="data"}'
+        values: '1x40'
+      - series: 'clusterd_check_failed{scope="main",name="a",check="failover"}'
+        values: '1x40'
+      - series: 'clusterd_objective_breached{scope="main",name="a",objective="backup-age"}'
+        values: '1x40'
+      - series: 'clusterd_scheduled_backup_next_time{scope="main",name="a"}'
+        values: '-4000x40'
+      - series: 'clusterd_job_last_success_time{scope="main",name="a",kind="backup",state="overdue"}'
+        values: '0x40'
+      - series: 'clusterd_job_last_success_time{scope="main",name="a",kind="archive",state="failing"}'
+        values: '0x40'
+    promql_expr_test:
+      - expr: count by (alertname, kind) (ALERTS{alertstate="firing"})
+        eval_time: 25m
+        exp_samples:
+          - labels: '{alertname="MatriarchStopped"}'
+            value: 1
+          - labels: '{alertname="MatriarchJobNotSucceeding",kind="archive"}'
+            value: 1
+      - expr: count by (alertname) (ALERTS{alertstate="firing",severity!="warning"})
+        eval_time: 35m
+        exp_samples:
+          - labels: '{alertname="MatriarchNoPrimary"}'
+            value: 1

@@ -27,6 +27,11 @@ pub(crate) fn planned(scrape: &mut Scrape, view: &ClusterView, now_unix_ms: u64)
         &["member", "kind"],
         &rows,
     );
+    scrape.flag(
+        "clusterd_stopped",
+        "1 while the cluster is stopped on purpose.",
+        view.state.is_stopped(),
+    );
     let changes = view.state.primary_changes().into_iter();
     let losses = changes
         .filter(|it| it.kind.is_unplanned() && now_unix_ms.abs_diff(it.began_unix_ms) <= RECENT_MS);
