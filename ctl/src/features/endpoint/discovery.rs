@@ -189,7 +189,10 @@ fn active_site(own: Source, other: Source) -> Source {
 /// The primary of the highest epoch. A member that is cut off may still name one that has been
 /// revoked, but only the primary's own answer lets transactions through.
 fn newest<'a>(topologies: impl Iterator<Item = &'a v1::Topology>) -> Source {
-    let newest = topologies.max_by_key(|it| (it.epoch, it.primary.is_some()));
+    let newest = topologies.max_by_key(|it| (it.epoch, it.is_stopped, it.primary.is_some()));
+    if newest.is_some_and(|it| it.is_stopped) {
+        return Source::Off;
+    }
     let holder = newest.and_then(|topology| {
         let primary = topology.primary.as_ref()?;
         Some(Holder {
@@ -221,7 +224,11 @@ mod tests {
         };
         let mut all = vec![topology(4, Some("a")), topology(5, None)];
         assert_eq!(newest(all.iter()), Source::NoPrimary);
-        all.insert(0, topology(5, Some("b")));
+        all[0].is_stopped = true;
+        assert_eq!(newest(all.iter()), Source::NoPrimary, "an earlier stop");
+        all[0].epoch = 5;
+        assert_eq!(newest(all.iter()), Source::Off);
+        all.insert(0, topology(6, Some("b")));
         std::assert_matches!(newest(all.iter()), Source::Granted { holder, .. } if holder.member == "b");
     }
 }

@@ -7,7 +7,8 @@ use cluster_core::features::endpoint::state::pool_mode::PoolMode;
 use cluster_pooler::config::{MAIN_FILE, PoolerConfig};
 use cluster_pooler::console::Console;
 use cluster_pooler::driver::{Driver, DriverState, Files};
-use cluster_pooler::{publish, route};
+use cluster_pooler::publish;
+use cluster_pooler::route::{self, Plan, Route, Source};
 use cluster_proto::v1::PollPrimaryRequest;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
@@ -80,7 +81,11 @@ pub(super) async fn run() -> Result<(), CliError> {
     };
     let (answered, planned, driven) = (answers.subscribe(), plans.subscribe(), states.subscribe());
     let mut terminate = signal(SignalKind::terminate()).map_err(CliError::unexpected)?;
-    let mut pgbouncer = Box::pin(run_pgbouncer(driven.clone()));
+    let mut pgbouncer = Box::pin(run_unless_stopped(
+        driven.clone(),
+        sources.subscribe(),
+        plans.subscribe(),
+    ));
     let failure = tokio::select! {
         // With the unit of an earlier release, PgBouncer gets the signal too.
         biased;
@@ -105,6 +110,30 @@ pub(super) async fn run() -> Result<(), CliError> {
         let _ = timeout(STOP_LIMIT, async { tokio::join!(stop, pgbouncer) }).await;
     }
     Ok(())
+}
+
+/// Runs PgBouncer except while the cluster is stopped, so that clients are refused instead of held.
+async fn run_unless_stopped(
+    states: watch::Receiver<DriverState>,
+    mut sources: watch::Receiver<Source>,
+    mut plans: watch::Receiver<Plan>,
+) -> String {
+    loop {
+        let is_stopped = async { sources.wait_for(|it| *it == Source::Off).await.is_ok() };
+        tokio::select! {
+            exit = run_pgbouncer(states.clone()) => return exit,
+            true = is_stopped => tracing::info!("stopped PgBouncer, because the cluster is stopped"),
+        }
+        // Hosts that are powered off no longer report the stop, so only a primary ends it.
+        let _ = sources
+            .wait_for(|it| matches!(it, Source::Granted { .. }))
+            .await
+            .map(drop);
+        let _ = plans
+            .wait_for(|it| matches!(it.route, Route::Serve(_)))
+            .await
+            .map(drop);
+    }
 }
 
 /// Starts PgBouncer once it has its files, and describes how it ended.

@@ -1,9 +1,13 @@
 //! `stop` and `start`: shut PostgreSQL down on every member, and bring it back.
 
+use std::time::Duration;
+
 use cluster_core::base::operation::OperationKind;
+use cluster_core::features::endpoint::state::setting::Endpoint;
 use cluster_core::features::planned_work::state::shutdown::Shutdown;
 use cluster_proto::v1;
 use cluster_proto::v1::planned_client::PlannedClient;
+use cluster_proto::v1::poolers_client::PoolersClient;
 
 use super::args::WholeCluster;
 use crate::client::follow::{Deadline, Progress, follow};
@@ -13,6 +17,9 @@ use crate::exit::{CliError, ExitKind};
 use crate::features::status::wait;
 use crate::output::{Report, confirm};
 use crate::request::requester;
+
+/// How long `start` waits for the endpoint. It covers one restart of keepalived.
+const ENDPOINT_LIMIT: Duration = Duration::from_secs(20);
 
 const PLAN: &str = "PostgreSQL is stopped on every member, the primary first. All sessions end, and \
     nothing starts again, even after a reboot, until `clusterctl start`.";
@@ -135,6 +142,9 @@ pub async fn start(context: &Context, args: &WholeCluster) -> Result<(), CliErro
         Vec::from_iter((!is_started).then(|| awaited.to_owned()))
     })
     .await?;
+    if status.standby_cluster.is_none() {
+        await_endpoint(context, deadline.remaining().min(ENDPOINT_LIMIT)).await;
+    }
     match status.primary() {
         Some(name) => write(
             context,
@@ -144,6 +154,58 @@ pub async fn start(context: &Context, args: &WholeCluster) -> Result<(), CliErro
     }
 }
 
+/// The cluster runs by now, so an endpoint that is late is only a warning.
+async fn await_endpoint(context: &Context, limit: Duration) {
+    let poll = async || {
+        let call = PoolersClient::get_endpoint;
+        let status = Box::pin(context.client.read(v1::GetEndpointRequest {}, call)).await?;
+        Ok(missing_part(&status).map_or(Progress::Done(()), Progress::Waiting))
+    };
+    let unfinished = |last: &str| {
+        format!("the endpoint is not ready ({last}); see `clusterctl endpoint status`")
+    };
+    if let Err(error) = Box::pin(follow(Deadline::after(limit), poll, unfinished)).await {
+        eprintln!("clusterctl: warning: {}", error.message);
+    }
+}
+
+/// A pooler or a virtual IP address that clients cannot use yet.
+fn missing_part(status: &v1::EndpointStatus) -> Option<String> {
+    let endpoint: Endpoint = status.setting.as_ref()?.parse().ok()?;
+    let reachable = || status.members.iter().filter(|it| it.state != "unreachable");
+    if let Some(late) = reachable().find(|it| endpoint.has_pooler && !it.is_ready) {
+        return Some(format!("the pooler on {} accepts no logins", late.member));
+    }
+    let is_held = |kind: &str| {
+        reachable()
+            .flat_map(|it| &it.addresses)
+            .any(|it| it == kind)
+    };
+    let (_, vip) = endpoint.vips().find(|(kind, _)| !is_held(kind.as_str()))?;
+    Some(format!("no member holds {vip}"))
+}
+
 fn write(context: &Context, text: &str) -> Result<(), CliError> {
     context.write(&Report::single("text", text))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn start_waits_for_the_poolers_and_the_addresses() {
+        let mut status = v1::EndpointStatus::default();
+        assert_eq!(missing_part(&status), None);
+        let mut endpoint = Endpoint::default();
+        endpoint.set("vip", "10.0.0.9").expect("an address");
+        endpoint.has_pooler = true;
+        status.setting = Some(endpoint.to_string());
+        status.members.push(v1::EndpointMember::default());
+        assert!(missing_part(&status).is_some_and(|it| it.contains("pooler")));
+        status.members[0].is_ready = true;
+        assert!(missing_part(&status).is_some_and(|it| it.contains("10.0.0.9")));
+        status.members[0].addresses.push("pooler".to_owned());
+        assert_eq!(missing_part(&status), None);
+    }
 }

@@ -65,6 +65,7 @@ fn current_topology(local_status: &LocalStatus, lease: &dyn LeaseView) -> v1::To
         epoch: local_status.state.epoch().0,
         primary: primary.and_then(endpoint),
         standbys,
+        is_stopped: local_status.state.stopped_epoch().is_some(),
         dsn: DsnRole::Any
             .dsn(local_status, now)
             .map(|dsn| dsn.libpq())

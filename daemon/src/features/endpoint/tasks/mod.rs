@@ -218,7 +218,7 @@ fn source(status: &LocalStatus, now: BootTime, is_current: bool) -> Source {
     if !is_current {
         return Source::Unknown;
     }
-    if state.settings.standby_cluster.is_some() {
+    if state.settings.standby_cluster.is_some() || state.is_stopped() {
         return Source::Off;
     }
     let holder = state.granted().and_then(|granted| {

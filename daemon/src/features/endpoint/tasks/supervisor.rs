@@ -197,7 +197,7 @@ impl EndpointTasks {
                 shut_down_pooler(port).await;
             }
         }
-        match (is_off, is_leaving) {
+        match (is_off, is_leaving || status.state.is_stopped()) {
             (true, true) => return Ok(false),
             (true, false) => return Err("PgBouncer is stopped, because this member cannot reach the Raft leader or the primary".to_owned()),
             (false, _) => {}
