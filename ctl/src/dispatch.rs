@@ -60,7 +60,7 @@ fn needs_server(command: &Command) -> bool {
             | Command::Backup(BackupCommand::Create(_) | BackupCommand::Enable(_))
             | Command::Snapshot(SnapshotCommand::Create(_))
             | Command::Dr(DrCommand::Drill(DrillCommand::Failover(_)))
-    )
+    ) || matches!(command, Command::Upgrade(args) if args.command.is_none())
 }
 
 /// Runs the command.

@@ -199,7 +199,6 @@ mod tests {
         assert_eq!(missing_part(&status), None);
         let mut endpoint = Endpoint::default();
         endpoint.set("vip", "10.0.0.9").expect("an address");
-        endpoint.has_pooler = true;
         status.setting = Some(endpoint.to_string());
         status.members.push(v1::EndpointMember::default());
         assert!(missing_part(&status).is_some_and(|it| it.contains("pooler")));

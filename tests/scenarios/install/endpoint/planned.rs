@@ -4,7 +4,7 @@ use anyhow::{Context as _, Result, ensure};
 use cluster_tests::applications::Applications;
 use cluster_tests::{WAIT_TIMEOUT, wait_until};
 
-use super::{Site, eventually, expect_errors};
+use super::{SHARED, Site, eventually, expect_errors};
 
 /// Runs `work`, and fails if any driver on any path has had an error.
 pub(super) fn unnoticed(
@@ -87,11 +87,33 @@ pub(super) fn stop_vip_holder(site: &Site, [vip, own]: &[Applications; 2]) -> Re
     site.wait_until_healthy()
 }
 
+/// Poolers refuse their clients while the cluster is stopped, and return with it.
+fn stop_and_start(site: &Site, own: &str) -> Result<()> {
+    site.ctl("stop --yes")?;
+    eventually("the poolers stop", || {
+        let error = site.psql(&format!("{own} connect_timeout=3"), "SELECT 1");
+        let error = format!("{:#}", error.err().context("a query succeeded")?);
+        ensure!(error.contains("Connection refused"), "{error}");
+        for member in &site.members {
+            let state = member.sh("systemctl show -P ActiveState clusterd-pooler")?;
+            ensure!(state.trim() == "inactive", "{state}");
+        }
+        Ok(())
+    })?;
+    site.ctl("start")?;
+    site.vip_holder()?;
+    eventually("the poolers serve", || {
+        site.query("", "SELECT 1")?;
+        site.psql(own, "SELECT 1").map(drop)
+    })
+}
+
 #[test]
 fn restarts_reloads_and_reboots_cause_no_error_and_a_stuck_transaction_is_not_killed() -> Result<()>
 {
     let site = Site::with_endpoint()?;
-    let paths = [site.through_vip()?, site.through_own_pooler()?];
+    let (through_vip, own) = (site.through_vip()?, site.attach(SHARED)?);
+    let paths = [through_vip, site.start(own.clone())?];
     let primary = site.primary()?;
     unnoticed(&paths, "a restart in place", || {
         site.ctl(&format!("restart {}", primary.name())).map(drop)
@@ -139,5 +161,6 @@ fn restarts_reloads_and_reboots_cause_no_error_and_a_stuck_transaction_is_not_ki
         "the address moved back"
     );
     paths.iter().try_for_each(Applications::finish)?;
+    stop_and_start(&site, &own[0])?;
     site.machines.finish()
 }
