@@ -8,7 +8,8 @@ use cluster_core::features::backups::state::job::JobKind;
 use cluster_core::features::planned_work::commands::ShutdownCommand;
 use cluster_core::features::status::jobs::{JobState, is_archived_at_stop, jobs};
 use cluster_core::{
-    Action, Applied, Cause, ChangeKind, ClusterState, Command, Epoch, Lsn, PostgresStatus, Verdict,
+    Action, Applied, Cause, ChangeKind, ClusterState, Command, Epoch, Lsn, NodeId, PostgresStatus,
+    Verdict,
 };
 
 use super::restart::{
@@ -143,6 +144,45 @@ fn the_check_names_what_is_missing() {
     );
     assert!(problem(|it| it.report("a").postgres = crashed()).contains("clean shutdown"));
     assert!(problem(|it| lose(it, "a")).contains("clean shutdown"));
+}
+
+fn replace(state: &mut ClusterState, member: &str) {
+    let command = Command::ReplaceMember {
+        member: name(member),
+        peer: format!("{member}:1"),
+        by: String::new(),
+    };
+    must_apply(state, command);
+}
+
+/// The members that `status` names as having the last WAL.
+fn with_last_wal(state: &ClusterState) -> Vec<String> {
+    let open = state.open_shutdown().expect("an open stop");
+    open.members.iter().map(ToString::to_string).collect()
+}
+
+#[test]
+fn a_replacement_that_does_not_vote_yet_does_not_count_for_the_last_wal() {
+    let mut fixture = after_primary();
+    replace(&mut fixture.state, "c");
+    fixture.report("c").node = NodeId(99);
+    lose(&mut fixture, "b");
+    let problem = advance(&mut fixture).unwrap_or_default();
+    assert!(problem.contains("only on a,"), "{problem}");
+    assert_eq!(with_last_wal(&fixture.state), ["a"]);
+}
+
+#[test]
+fn a_member_that_is_replaced_after_the_check_no_longer_has_the_last_wal() {
+    let mut fixture = after_primary();
+    assert_eq!(advance(&mut fixture), None);
+    let problem = |state: &ClusterState| state.shutdown.clone().and_then(|it| it.problem);
+    replace(&mut fixture.state, "a");
+    assert_eq!(with_last_wal(&fixture.state), ["b", "c"]);
+    assert_eq!(problem(&fixture.state), None);
+    replace(&mut fixture.state, "b");
+    let problem = problem(&fixture.state).unwrap_or_default();
+    assert!(problem.contains("only on c,"), "{problem}");
 }
 
 #[test]

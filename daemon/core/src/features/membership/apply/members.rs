@@ -169,9 +169,28 @@ pub(crate) fn replace(
     member.addresses.peer = peer.to_owned();
     // Its data, seals and acknowledgements were lost with its disk.
     member.incarnation = None;
+    forget_final_wal(state, name);
     let text = format!("new id {node} by {by}");
     record_history(state, at, EventKind::Replace, Some(name), text).by(by);
     Ok(Applied::Changed)
+}
+
+/// Repeats the check of a stop without the member, which cannot be cloned before the start.
+fn forget_final_wal(state: &mut ClusterState, name: &MemberName) {
+    let (members, databases) = (state.members.len(), state.databases().count());
+    let Some(wal) = &mut state.final_wal else {
+        return;
+    };
+    if wal.members.remove(name)
+        && let Some(shutdown) = &mut state.shutdown
+        && let Some(shortfall) = wal.shortfall(members, databases)
+    {
+        // An earlier problem may concern the archive, so it stays.
+        shutdown.problem = Some(match shutdown.problem.take() {
+            Some(earlier) => format!("{earlier}; without the replaced {name}, {shortfall}"),
+            None => shortfall,
+        });
+    }
 }
 
 /// Records that the new node id has become a voter.

@@ -110,22 +110,26 @@ fn final_wal(view: &ClusterView, ended: &EpochState) -> Option<FinalWal> {
         },
         members: BTreeSet::new(),
     };
-    let complete = seals.into_iter().filter(|seal| wal.is_in(seal));
+    let counts = |seal: &SealReport| wal.is_in(seal) && is_of_voter(view, seal);
+    let complete = seals.into_iter().filter(counts);
     wal.members = complete.map(|seal| seal.member).collect();
     Some(wal)
 }
 
+/// Whether the sealed data belongs to the host that votes for its member. A joining host is part of
+/// no majority yet, and a replaced one will not be again.
+fn is_of_voter(view: &ClusterView, seal: &SealReport) -> bool {
+    let reporter = view.fresh(&seal.member).map(|report| report.node);
+    view.state.members.get(&seal.member).is_some_and(|member| {
+        member.joining.is_none()
+            && reporter == Some(member.node)
+            && member.incarnation == Some(seal.incarnation)
+    })
+}
+
 fn problem_with(view: &ClusterView, ended: &EpochState, wal: &FinalWal) -> Option<String> {
-    let mut problems = Vec::new();
-    // With half of the members, every majority includes one. Witnesses can never have it.
-    let count = wal.members.len();
-    if count * 2 < view.state.members.len() && count < view.state.databases().count() {
-        let names: Vec<&str> = wal.members.iter().map(MemberName::as_str).collect();
-        problems.push(format!(
-            "the last WAL is only on {}, so not every majority can start",
-            names.join(", ")
-        ));
-    }
+    let (members, databases) = (view.state.members.len(), view.state.databases().count());
+    let mut problems = Vec::from_iter(wal.shortfall(members, databases));
     for report in view.fresh_databases() {
         let is_behind = report.member == ended.holder && is_archived(view, ended) != Some(true);
         if is_behind || report.health.fails(Code::UnarchivedWal) {

@@ -52,7 +52,8 @@ pub struct FinalWal {
     pub epoch: Epoch,
     /// The end of its shutdown checkpoint.
     pub end: WalEnd,
-    /// The members that had reached it. Display only, because a disk can be replaced.
+    /// The voters that had reached it and were not replaced since. A grant never relies on them,
+    /// because a disk can be lost unnoticed.
     pub members: BTreeSet<MemberName>,
 }
 
@@ -60,5 +61,20 @@ impl FinalWal {
     /// Whether the sealed member has all of it. A timeline has only one history.
     pub fn is_in(&self, seal: &SealReport) -> bool {
         seal.timeline == self.end.timeline && seal.end >= self.end.lsn
+    }
+
+    /// Why some majority of a cluster with this many members, and databases among them, lacks it.
+    pub(crate) fn shortfall(&self, members: usize, databases: usize) -> Option<String> {
+        let names: Vec<&str> = self.members.iter().map(MemberName::as_str).collect();
+        if names.is_empty() {
+            return Some("no member is known to have the last WAL".to_owned());
+        }
+        // With half of the members, every majority includes one. Witnesses can never have it.
+        (names.len() * 2 < members && names.len() < databases).then(|| {
+            format!(
+                "the last WAL is only on {}, so not every majority can start",
+                names.join(", ")
+            )
+        })
     }
 }
