@@ -216,6 +216,16 @@ fn the_archive_job_shows_the_result_of_the_check() {
 }
 
 #[test]
+fn a_site_that_becomes_passive_during_the_stop_awaits_no_seal() {
+    let mut fixture = after_primary();
+    fixture.state.settings.standby_cluster = Some(crate::sites::remote());
+    fixture.ended_age = Duration::ZERO;
+    fixture.report("c").seal = None;
+    assert_eq!(advance(&mut fixture), None);
+    assert!(fixture.state.stops_standbys() && fixture.state.final_wal.is_none());
+}
+
+#[test]
 fn a_primary_that_fails_during_the_stop_is_replaced_first() {
     let mut state = stopping();
     release(&mut state, Cause::PostgresCrashed);

@@ -23,7 +23,9 @@ pub fn advance(view: &ClusterView) -> Verdict {
     let Some(shutdown) = state.shutdown.as_ref().filter(|_| state.is_stopped()) else {
         return Verdict::Pass;
     };
-    match (shutdown.stage, state.stopped_epoch()) {
+    // If the other site was promoted during the stop, the members no longer seal.
+    let is_active = state.settings.standby_cluster.is_none();
+    match (shutdown.stage, state.stopped_epoch().filter(|_| is_active)) {
         (ShutdownStage::Primary, Some(ended)) => check(view, ended),
         // A standby cluster has no WAL of its own.
         (ShutdownStage::Primary, None) => step(ShutdownCommand::Checked {

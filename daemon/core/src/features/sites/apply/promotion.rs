@@ -29,6 +29,10 @@ pub(super) fn accept(
     let pairing = require_pairing(state)?;
     let source = require_passive(state)?;
     require_open_offer(state, offer)?;
+    // A stopped site grants no epoch, so neither site would have a primary.
+    if state.shutdown.is_some() {
+        return Err(Rejected::Refused("this site is stopped".to_owned()));
+    }
     let term = SiteTerm {
         number: offer.term.number + 1,
         id: offer.id.0.clone(),

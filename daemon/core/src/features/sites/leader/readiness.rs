@@ -53,6 +53,8 @@ pub(super) fn takeover_obstacle(view: &ClusterView) -> Option<String> {
         "a handoff is in progress there"
     } else if state.pause.is_some() {
         "it is paused (run `clusterctl resume` there)"
+    } else if state.shutdown.is_some() {
+        "it is stopped (run `clusterctl start` there)"
     } else if let Some(gap) = upgrade_gap(view) {
         return Some(gap.summary);
     } else if candidates(view).is_empty() {
