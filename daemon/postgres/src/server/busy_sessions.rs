@@ -105,12 +105,42 @@ fn busy_session(row: &Row) -> BusySession {
 
 /// Only a known keyword is returned, because a client can send any text.
 fn command(statement: &str) -> &'static str {
-    let mut words = statement.trim_start().split(|c: char| !c.is_alphanumeric());
+    let mut words = skip_comments(statement).split(|c: char| !c.is_alphanumeric());
     let first = words.next().unwrap_or_default();
     let mut known = KEYWORDS.split(' ');
     known
         .find(|it| it.eq_ignore_ascii_case(first))
         .unwrap_or_default()
+}
+
+/// The statement from its first token on. It is empty if a comment does not end, as when
+/// `track_activity_query_size` has cut it off.
+fn skip_comments(statement: &str) -> &str {
+    let mut rest = statement.trim_start();
+    loop {
+        let after = if let Some(comment) = rest.strip_prefix("--") {
+            comment.split_once(['\n', '\r']).map(|(_, after)| after)
+        } else if let Some(comment) = rest.strip_prefix("/*") {
+            after_block_comment(comment)
+        } else {
+            return rest;
+        };
+        rest = after.unwrap_or_default().trim_start();
+    }
+}
+
+/// What follows the block comment that `rest` is inside of. In PostgreSQL, these comments nest.
+fn after_block_comment(mut rest: &str) -> Option<&str> {
+    let mut depth = 1_usize;
+    while depth > 0 {
+        rest = &rest[rest.find(['/', '*'])?..];
+        (depth, rest) = match (rest.strip_prefix("/*"), rest.strip_prefix("*/")) {
+            (Some(after), _) => (depth + 1, after),
+            (_, Some(after)) => (depth - 1, after),
+            (None, None) => (depth, &rest[1..]),
+        };
+    }
+    Some(rest)
 }
 
 #[cfg(test)]
@@ -124,7 +154,14 @@ mod tests {
             ("SELECT(1)", "SELECT"),
             ("autovacuum: VACUUM public.orders", "AUTOVACUUM"),
             ("hunter2", ""),
-            ("/* hunter2 */ SELECT 1", ""),
+            ("/* hunter2 */ SELECT 1", "SELECT"),
+            ("-- drop\r\n /**//* é/x* **/update t", "UPDATE"),
+            ("/* a /* b */ DROP */ -- /*\nINSERT", "INSERT"),
+            ("/* -- */ DELETE", "DELETE"),
+            ("/* app */ hunter2", ""),
+            ("/* a /* b */ SELECT", ""),
+            ("/*/ SELECT", ""),
+            ("-- SELECT", ""),
             ("", ""),
         ] {
             assert_eq!(command(statement), expected, "{statement}");
