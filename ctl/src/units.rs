@@ -17,7 +17,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, units::InvalidQuantity> {
     units::duration_or_seconds(text)
 }
 
-/// Parses `--since` into Unix milliseconds. As in the other flags, a number without a unit means seconds.
+/// Parses the `--since` of `audit list` into Unix milliseconds. A number without a unit means seconds.
 ///
 /// # Errors
 /// It is neither a time, nor a date, nor an age.

@@ -29,12 +29,16 @@ const FORMATS: [&str; 15] = [
 ];
 const CLOCKS: [&str; 5] = ["%H:%M:%S%.f", "%H:%M", "%I:%M:%S %p", "%I:%M %p", "%I %p"];
 
+/// What the start or the end of a period may be.
+const PERIOD_FORMS: &str = "expected an age (30min, 12h, 7d), a UTC date (2026-11-21) or a time \
+    (\"2026-11-21 22:00 UTC\")";
+
 /// A time that is invalid or ambiguous.
 #[derive(Debug, thiserror::Error)]
 #[error("invalid time `{text}`: {reason}")]
 pub struct InvalidTime {
     text: String,
-    reason: Reason,
+    reason: String,
 }
 
 /// Why a text does not name exactly one point in time.
@@ -79,22 +83,32 @@ pub enum Reason {
 
 /// Parses `text`, using this host's clock for a relative time. A missing zone is never guessed.
 pub fn parse(text: &str) -> Result<Timestamp, InvalidTime> {
-    let (time, _) =
-        parse_at(text, &ZonedDateTime::now()).map_err(|reason| invalid(text, reason))?;
+    let (time, _) = parse_at(text, &ZonedDateTime::now())
+        .map_err(|reason| invalid(text, reason.to_string()))?;
     Ok(time)
 }
 
 /// Parses the start of a listing's period into Unix milliseconds: a time, an age or a day in UTC.
 pub fn period_start(text: &str) -> Result<u64, InvalidTime> {
-    period_bound(text, Time::MIN, &ZonedDateTime::now()).map_err(|reason| invalid(text, reason))
+    period_bound(text, Time::MIN, &ZonedDateTime::now())
+        .map_err(|reason| invalid_bound(text, &reason))
 }
 
 /// Like [`period_start`], but a day stands for its end.
 pub fn period_end(text: &str) -> Result<u64, InvalidTime> {
-    period_bound(text, Time::MAX, &ZonedDateTime::now()).map_err(|reason| invalid(text, reason))
+    period_bound(text, Time::MAX, &ZonedDateTime::now())
+        .map_err(|reason| invalid_bound(text, &reason))
 }
 
-fn invalid(text: &str, reason: Reason) -> InvalidTime {
+fn invalid_bound(text: &str, reason: &Reason) -> InvalidTime {
+    let reason = match reason {
+        Reason::Syntax => PERIOD_FORMS.to_owned(),
+        _ => format!("{reason}; {PERIOD_FORMS}"),
+    };
+    invalid(text, reason)
+}
+
+fn invalid(text: &str, reason: String) -> InvalidTime {
     let text = text.to_owned();
     InvalidTime { text, reason }
 }
@@ -355,6 +369,16 @@ mod tests {
                 super::period_bound(text, Time::MIN, &berlin).is_err(),
                 "{text}"
             );
+        }
+    }
+
+    #[test]
+    fn a_bad_bound_of_a_period_is_refused_with_the_accepted_forms() {
+        for text in ["5", "soon", "2026-02-30", "21.11.2026", "2026-11-21 25:00"] {
+            for bound in [super::period_start, super::period_end] {
+                let error = bound(text).unwrap_err().to_string();
+                assert!(error.ends_with(super::PERIOD_FORMS), "{text}: {error}");
+            }
         }
     }
 

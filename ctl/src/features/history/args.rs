@@ -1,9 +1,9 @@
 //! The arguments of the commands for the history.
 
 use clap::Args;
+use cluster_host::time::period_start;
 
 use crate::options::WatchArgs;
-use crate::units::parse_since;
 
 /// Arguments of `events`.
 #[derive(Clone, Copy, Debug, Args)]
@@ -44,7 +44,7 @@ pub struct History {
     )]
     pub limit: u32,
     /// Show only entries since this time, UTC date or age: "2026-11-21 22:00 UTC", 2026-11-21, 12h
-    #[arg(long, value_name = "TIME", value_parser = parse_since)]
+    #[arg(long, value_name = "TIME", value_parser = period_start)]
     pub since: Option<u64>,
     /// Refresh interval.
     #[command(flatten)]
