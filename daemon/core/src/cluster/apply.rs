@@ -81,7 +81,7 @@ fn dispatch(
             addresses,
             tags,
             incarnation,
-        } => describe(state, member, addresses, tags, *incarnation),
+        } => describe(state, at, member, addresses, tags, *incarnation),
         Command::Initialize { member } => bootstrap::initialize(state, at, member),
         Command::Initialized {
             member,
@@ -254,6 +254,7 @@ fn dispatch(
 
 fn describe(
     state: &mut ClusterState,
+    at: EntryContext,
     name: &MemberName,
     addresses: &Addresses,
     tags: &Tags,
@@ -264,5 +265,14 @@ fn describe(
     member.addresses = addresses.clone();
     member.tags = tags.clone();
     member.incarnation = incarnation;
-    Ok(changed(*member != before))
+    let is_changed = *member != before;
+    // The first description may only spell the configured address differently.
+    let (old, new) = (&before.addresses.peer, &addresses.peer);
+    let has_moved = old != new && !before.addresses.http.is_empty();
+    // Earlier feature versions store no entry, and every member must store the same.
+    if has_moved && state.has_typed_events() {
+        let text = format!("has the new address {new}; it was {old}");
+        record_history(state, at, EventKind::MemberMoved, Some(name), text);
+    }
+    Ok(changed(is_changed))
 }

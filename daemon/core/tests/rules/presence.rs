@@ -6,7 +6,9 @@ use cluster_core::cluster::command::COMMAND_VERSION;
 use cluster_core::cluster::feature_version::{MEMBER_PRESENCE, OLDEST};
 use cluster_core::features::history::entry::{HISTORY_KEPT, PRESENCE_KEPT};
 use cluster_core::features::history::leader::presence_change;
-use cluster_core::{Applied, ClusterView, Command, EventKind, NodeId, StampedCommand, apply};
+use cluster_core::{
+    Addresses, Applied, ClusterView, Command, EventKind, NodeId, StampedCommand, apply,
+};
 
 use crate::cluster::name;
 use crate::failover::decisions::Fixture;
@@ -177,4 +179,40 @@ fn a_flapping_member_displaces_only_its_own_entries() {
         history.last().map(|it| &it.what),
         Some(&EventKind::MemberReturned)
     );
+}
+
+/// Describes b at this host, and returns the new entries.
+fn describe_at(fixture: &mut Fixture, index: u64, host: &str) -> Vec<String> {
+    let member = &fixture.state.members[&name("b")];
+    let command = Command::Describe {
+        member: name("b"),
+        addresses: Addresses {
+            peer: format!("{host}:1"),
+            http: format!("{host}:2"),
+            ..Addresses::default()
+        },
+        tags: member.tags.clone(),
+        incarnation: member.incarnation,
+    };
+    let stamp = StampedCommand {
+        version: COMMAND_VERSION,
+        at_unix_ms: 0,
+        command,
+    };
+    apply(&mut fixture.state, index, &stamp).expect("b is a member");
+    let new = fixture.state.history.iter().filter(|it| it.index == index);
+    new.map(|it| format!("{} {}", it.what, it.reason)).collect()
+}
+
+#[test]
+fn a_new_address_is_recorded_once_every_member_would_record_it() {
+    let mut fixture = cluster();
+    assert_eq!(describe_at(&mut fixture, 3001, "old"), NOTHING);
+    assert_eq!(
+        describe_at(&mut fixture, 3002, "new"),
+        ["member-moved has the new address new:1; it was old:1"]
+    );
+    assert_eq!(describe_at(&mut fixture, 3003, "new"), NOTHING);
+    fixture.state.security.peers.feature_version = Some(OLDEST);
+    assert_eq!(describe_at(&mut fixture, 3004, "old"), NOTHING);
 }

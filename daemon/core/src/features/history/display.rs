@@ -87,7 +87,7 @@ impl HistoryEntry {
             QuorumRecovered => Some(Outcome::Succeeded),
             SiteDemotionFailed | HandoffFailed => Some(Outcome::Failed),
             SiteSuperseded | SiteRejoined | ProblemStarted | ProblemEnded | Other(_) => None,
-            MemberLost | MemberReturned | MemberRebooted => None,
+            MemberLost | MemberReturned | MemberRebooted | MemberMoved => None,
             Upgrade | UpgradeUndo => Some(Outcome::Pending),
             UpgradeConfirmed => Some(Outcome::Succeeded),
             UpgradeFailed => Some(Outcome::Failed),

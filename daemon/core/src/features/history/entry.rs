@@ -127,6 +127,8 @@ pub enum EventKind {
     MemberReturned,
     /// A member reports from a new boot of its host, whether or not it was recorded as lost.
     MemberRebooted,
+    /// The cluster has recorded a new address of a member.
+    MemberMoved,
     /// The survivors of a lost Raft majority formed a new group.
     QuorumRecovered,
 
