@@ -5,4 +5,5 @@ pub mod operations;
 pub mod planned;
 pub mod requests;
 mod shutdown;
+mod shutdown_replaced;
 pub mod unlogged;

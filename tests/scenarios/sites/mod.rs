@@ -11,6 +11,7 @@ mod link;
 mod lost_site;
 mod pairing;
 mod rejoin;
+mod shutdown;
 mod slots;
 mod standby_cluster;
 mod survey;

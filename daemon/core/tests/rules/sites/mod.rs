@@ -5,6 +5,7 @@ mod site_location;
 mod site_members;
 mod site_promotion;
 mod site_role;
+mod site_shutdown;
 mod site_upgrade;
 mod standby_cluster;
 mod survival;
