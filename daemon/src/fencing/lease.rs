@@ -276,6 +276,7 @@ impl LeaseThread {
                 epoch,
                 valid_until,
                 renewed_at: BootTime::default(),
+                has_lapsed: false,
             };
             self.publish();
         }
@@ -466,6 +467,7 @@ impl LeaseThread {
             .is_some_and(|it| it.epoch == self.holder.epoch && !it.suspends)
         {
             tracing::warn!(epoch = %self.holder.epoch, "the lease is about to expire; stopping PostgreSQL");
+            self.holder.has_lapsed = true;
             if let Err(error) = self.guard.stop_now() {
                 tracing::warn!(
                     %error,

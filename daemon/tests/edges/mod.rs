@@ -393,6 +393,7 @@ pub fn lease_left(left: Duration) -> Holder {
         epoch: Epoch(1),
         valid_until: NOW.after(left),
         renewed_at: NOW,
+        has_lapsed: false,
     }
 }
 

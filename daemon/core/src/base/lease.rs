@@ -221,6 +221,9 @@ pub struct Holder {
     pub valid_until: BootTime,
     /// When the latest confirmed renewal was sent.
     pub renewed_at: BootTime,
+    /// PostgreSQL was stopped for lack of a renewal in this epoch, even if one has arrived since.
+    #[serde(skip)]
+    pub has_lapsed: bool,
 }
 
 impl Holder {

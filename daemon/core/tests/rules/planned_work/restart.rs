@@ -26,6 +26,7 @@ pub(super) struct Member {
     durable: DurableState,
     health: Health,
     seal: Option<SealReport>,
+    has_lapsed: bool,
 }
 
 fn held(of_unix_ms: u64, is_held: bool) -> Health {
@@ -66,6 +67,7 @@ pub(super) fn asked_to_restart() -> Member {
         durable,
         health: held(STARTED, true),
         seal: None,
+        has_lapsed: false,
     }
 }
 
@@ -154,6 +156,7 @@ impl Member {
             epoch: self.state.epoch(),
             valid_until: now.after(Duration::from_secs(3)),
             renewed_at: now,
+            has_lapsed: self.has_lapsed,
         };
         let verdict = decide_member(&MemberView {
             now,
@@ -377,4 +380,16 @@ fn the_leader_revokes_a_restart_only_when_the_primary_does_not_stop_by_itself() 
     let late = Duration::from_secs(601);
     fixture.ages.insert(RequestId("r".to_owned()), late);
     assert!(revoked(&fixture), "the primary did not stop in time");
+}
+
+#[test]
+fn a_late_renewal_does_not_turn_a_fenced_primary_into_a_crashed_one() {
+    let mut member = asked_to_restart();
+    (member.state, member.has_lapsed) = (serving(), true);
+    let release = Command::Release {
+        epoch: Epoch(1),
+        member: name("a"),
+        why: Cause::LeaseExpired,
+    };
+    assert_eq!(member.acts(&crashed()), Action::Submit(Box::new(release)));
 }

@@ -123,6 +123,7 @@ impl Member {
             epoch: EPOCH,
             valid_until: now.after(Duration::from_secs(3)),
             renewed_at: now,
+            has_lapsed: false,
         };
         let (reports, health) = (&self.reports, Health::default());
         with_view(

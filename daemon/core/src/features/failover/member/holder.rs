@@ -95,6 +95,7 @@ pub(crate) fn as_holder(view: &MemberView, epoch_state: &EpochState) -> MemberVe
                 None if is_clean && is_shut_down => restart::shutdown_cause(view),
                 None if is_clean => restart::cause_of_stop(view, epoch_state),
                 None if !view.holder.may_serve(epoch, view.now, &view.times) => Cause::LeaseExpired,
+                None if view.holder.has_lapsed => Cause::LeaseExpired,
                 None => Cause::PostgresCrashed,
             };
             release_grant(view, epoch, why)
