@@ -12,6 +12,11 @@ use cluster_tests::{Runbook, Writers, wait_until};
 const MEMBERS: [&str; 3] = ["db1", "db2", "db3"];
 const PASSWORD: &str = "it-is:a-secret";
 const UP: &str = "podman-compose up -d";
+const UPDATE: &str = "for member in db1 db2 db3; do
+        podman-compose stop -t 90 $member && podman-compose up -d --force-recreate $member
+        podman-compose exec -T $member clusterctl wait --healthy --timeout 5m || break
+    done
+    podman-compose up -d --force-recreate db";
 const LIMIT: Duration = Duration::from_secs(120);
 
 type Step = (&'static str, fn(&Deployment) -> Result<()>);
@@ -150,12 +155,6 @@ impl Deployment {
         self.await_writes()?;
         self.podman(repair, primary).map(drop)
     }
-
-    fn recreate(&self, service: &str) -> Result<()> {
-        self.compose
-            .sh(&format!("{UP} --force-recreate {service}"))
-            .map(drop)
-    }
 }
 
 fn starts_with_backups_and_logs(it: &Deployment) -> Result<()> {
@@ -238,12 +237,12 @@ fn update_the_image(it: &Deployment) -> Result<()> {
         "mkdir next; printf 'FROM localhost/matriarch\\nENV RELEASE=next\\n' > next/Containerfile; \
          podman build --format docker --tag matriarch next",
     )?;
+    Runbook::read("guides/containers.md")?.require_text(UPDATE)?;
+    it.compose.sh(UPDATE)?;
     for service in ["db1", "db2", "db3", "db"] {
-        it.recreate(service)?;
         ensure!(it.compose.exec(service, "printenv RELEASE")? == "next");
-        it.settle()?;
     }
-    Ok(())
+    it.settle()
 }
 
 fn restore_a_table(it: &Deployment) -> Result<()> {
