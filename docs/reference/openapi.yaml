@@ -45,7 +45,7 @@ paths:
     summary: "Same as `/async`"
   /endpoint:
     $ref: "#/components/pathItems/HealthCheck"
-    summary: "The endpoint's pooler on this host accepts logins. It holds clients if there is no primary. With `?vip=vacant`, no other working member may hold the pooler's VIP. With `?vip=held`, failing logins are ignored if they fail at every pooler"
+    summary: "The endpoint's pooler on this host accepts logins. It holds clients if there is no primary, but does not run while the cluster is stopped. With `?vip=vacant`, no other working member may hold the pooler's VIP. With `?vip=held`, failing logins are ignored if they fail at every pooler"
   /read-only-sync:
     $ref: "#/components/pathItems/HealthCheck"
     summary: "Leader or synchronous replica"

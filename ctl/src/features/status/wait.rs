@@ -1,5 +1,6 @@
 //! `wait`: blocks until the cluster reaches a given state. Intended for scripts.
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use cluster_core::base::finding::Code;
@@ -29,15 +30,18 @@ pub async fn run(context: &Context, wanted: &Wait) -> Result<(), CliError> {
     let (began, mut has_named_stop) = (Instant::now(), false);
     let poll = async || {
         let age = began.elapsed();
-        let result = check(context, |status| match unmet(status, wanted) {
-            missing if missing.is_empty() && age + REPORT_TIME < wanted.timeout => {
-                outdated(status, wanted, age)
+        let awaits_start = Cell::new(false);
+        let result = check(context, |status| {
+            awaits_start.set(needs_start(status, wanted));
+            match unmet(status, wanted) {
+                missing if missing.is_empty() && age + REPORT_TIME < wanted.timeout => {
+                    outdated(status, wanted, age)
+                }
+                missing => missing,
             }
-            missing => missing,
         })
         .await;
-        if !has_named_stop && matches!(&result, Ok(Progress::Waiting(text)) if text.contains(START))
-        {
+        if !has_named_stop && awaits_start.get() {
             eprintln!("Waiting for {START}.");
             has_named_stop = true;
         }
@@ -103,15 +107,18 @@ fn still_waiting(missing: &str) -> String {
     format!("still waiting for: {missing}")
 }
 
+fn needs_start(status: &v1::Status, wanted: &Wait) -> bool {
+    is_stopped(status)
+        && (wanted.healthy || wanted.streaming || wanted.open || wanted.primary.is_some())
+}
+
 /// Returns a description of each unmet condition.
 pub fn unmet(status: &v1::Status, wanted: &Wait) -> Vec<String> {
     let mut missing = Vec::new();
     if status.is_stale() {
         missing.push("a member that has a quorum".to_owned());
     }
-    let needs_server =
-        wanted.healthy || wanted.streaming || wanted.open || wanted.primary.is_some();
-    if needs_server && is_stopped(status) {
+    if needs_start(status, wanted) {
         missing.push(START.to_owned());
         return missing;
     }

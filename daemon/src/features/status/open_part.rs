@@ -44,6 +44,7 @@ pub fn of(status: v1::Status, restriction: String) -> v1::Status {
         summary: status.summary.map(|it| v1::Summary {
             verdict: it.verdict,
             headline: it.headline,
+            is_stopped: it.is_stopped,
             ..v1::Summary::default()
         }),
         ..v1::Status::default()

@@ -91,6 +91,7 @@ pub fn encode(summary: Summary) -> v1::Summary {
         warnings: with(Severity::Warning),
         expected: with(Severity::Expected),
         headline: summary.headline,
+        is_stopped: summary.is_stopped,
     }
 }
 

@@ -11,7 +11,6 @@ use crate::features::backups::state::job::{JobFailure, JobKind, JobRecord};
 use crate::features::backups::state::run::RunKind;
 use crate::features::drills::leader::{scheduled_since, window_of};
 use crate::features::drills::state::{DrillKind, DrillOutcome};
-use crate::features::planned_work::state::shutdown::Shutdown;
 use crate::features::settings::values::Settings;
 use crate::features::snapshots::state::Stage;
 use crate::legacy::stored_text::is_cancellation;
@@ -128,7 +127,7 @@ fn primary_report<'a>(view: &'a ClusterView) -> Option<&'a MemberReport> {
 fn archiving_at_stop(state: &ClusterState) -> Option<JobState> {
     let (ended, shutdown) = (state.stopped_epoch()?, state.shutdown.as_ref()?);
     Some(match &shutdown.problem {
-        Some(why) if state.final_wal.is_none() || why.contains(Shutdown::UNARCHIVED) => {
+        Some(why) if !state.final_wal.as_ref().is_some_and(|it| it.is_archived) => {
             JobState::Failing(JobFailure::on(&ended.holder, why))
         }
         _ if state.stops_standbys() => JobState::Ok,

@@ -10,7 +10,6 @@ use super::server_state::ServerState;
 use super::{job_findings, member_findings};
 use crate::base::MemberName;
 use crate::base::finding::{Code, Finding};
-use crate::features::planned_work::state::shutdown::Shutdown;
 use crate::features::{backups, drills, sites};
 
 /// The verdict, with a sentence that says how the cluster serves its clients, or why it does not.
@@ -20,6 +19,8 @@ pub struct Summary {
     pub headline: String,
     /// The verdict and its findings.
     pub diagnosis: Diagnosis,
+    /// Whether `clusterctl stop` has stopped the cluster.
+    pub is_stopped: bool,
 }
 
 /// Computes the verdict from the evidence and any `further` findings.
@@ -30,7 +31,7 @@ pub fn summarize(evidence: &Evidence, further: Vec<Finding>, routine: &Routine) 
         Service::Down("it is dissolved".to_owned())
     } else if let Some(found) = stopped(evidence) {
         findings.push(found);
-        Service::Down(Shutdown::HEADLINE.to_owned())
+        Service::Down("the cluster is stopped on purpose".to_owned())
     } else {
         let service = service(evidence, &mut findings);
         member_findings::collect(evidence, &mut findings);
@@ -59,6 +60,7 @@ pub fn summarize(evidence: &Evidence, further: Vec<Finding>, routine: &Routine) 
     Summary {
         headline,
         diagnosis,
+        is_stopped: evidence.state.is_stopped(),
     }
 }
 

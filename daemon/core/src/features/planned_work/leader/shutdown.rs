@@ -12,7 +12,7 @@ use crate::cluster::verdict::{Verdict, propose};
 use crate::cluster::view::ClusterView;
 use crate::features::membership::absent::Absent;
 use crate::features::planned_work::commands::ShutdownCommand;
-use crate::features::planned_work::state::shutdown::{FinalWal, Shutdown, ShutdownStage};
+use crate::features::planned_work::state::shutdown::{FinalWal, ShutdownStage};
 
 /// How long a reachable member may make no progress towards its end of WAL, as in a major upgrade.
 const SEAL_LIMIT: Duration = Duration::from_secs(30);
@@ -111,6 +111,7 @@ fn final_wal(view: &ClusterView, ended: &EpochState) -> Option<FinalWal> {
             lsn: own.end,
         },
         members: BTreeSet::new(),
+        is_archived: with_unarchived_wal(view, ended).is_empty(),
     };
     let counts = |seal: &SealReport| wal.is_in(seal) && is_of_voter(view, seal);
     let complete = seals.into_iter().filter(counts);
@@ -129,14 +130,19 @@ fn is_of_voter(view: &ClusterView, seal: &SealReport) -> bool {
     })
 }
 
+fn with_unarchived_wal(view: &ClusterView, ended: &EpochState) -> Vec<MemberName> {
+    let is_behind = is_archived(view, ended) != Some(true);
+    view.fresh_databases()
+        .filter(|it| is_behind && it.member == ended.holder || it.health.fails(Code::UnarchivedWal))
+        .map(|it| it.member.clone())
+        .collect()
+}
+
 fn problem_with(view: &ClusterView, ended: &EpochState, wal: &FinalWal) -> Option<String> {
     let (members, databases) = (view.state.members.len(), view.state.databases().count());
     let mut problems = Vec::from_iter(wal.shortfall(members, databases));
-    for report in view.fresh_databases() {
-        let is_behind = report.member == ended.holder && is_archived(view, ended) != Some(true);
-        if is_behind || report.health.fails(Code::UnarchivedWal) {
-            problems.push(format!("{} {}", report.member, Shutdown::UNARCHIVED));
-        }
+    for member in with_unarchived_wal(view, ended) {
+        problems.push(format!("{member} has WAL that is not archived"));
     }
     (!problems.is_empty()).then(|| problems.join("; "))
 }

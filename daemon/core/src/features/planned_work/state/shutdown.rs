@@ -36,10 +36,6 @@ impl Shutdown {
     pub const VERIFIED: &'static str = "stopped";
     /// The same if the check has found a problem.
     pub const UNVERIFIED: &'static str = "stopped-unverified";
-    /// What follows a member's name in `problem`, which is stored, if its WAL is not archived.
-    pub const UNARCHIVED: &'static str = "has WAL that is not archived";
-    /// The headline of a stopped cluster's status. Clients without a role recognize it by this.
-    pub const HEADLINE: &'static str = "the cluster is stopped on purpose";
     /// The answer to a request that needs a running server.
     pub const REFUSAL: &'static str = "the cluster is stopped; run `clusterctl start`";
 }
@@ -55,6 +51,8 @@ pub struct FinalWal {
     /// The voters that had reached it and were not replaced since. A grant never relies on them,
     /// because a disk can be lost unnoticed.
     pub members: BTreeSet<MemberName>,
+    /// Whether no member had WAL left to archive.
+    pub is_archived: bool,
 }
 
 impl FinalWal {
