@@ -157,3 +157,18 @@ fn a_start_without_the_final_wal_is_caught() {
     let loss = loss.unwrap_or_else(|| panic!("no commit is lost: {:?}", world.violations));
     println!("FinalWalNotCompared is caught by {loss:.100}");
 }
+
+#[test]
+fn the_first_commit_after_a_start_has_a_synchronous_standby() {
+    for seed in 1..=12 {
+        let (mut world, _) = stopping(seed, (3, 0, 1));
+        require_stopped(&mut world);
+        let (by, limit) = ("operator".to_owned(), world.now + 80 * SECOND);
+        world.operator(Command::Shutdown(ShutdownCommand::Start { by }));
+        while world.open_primary().is_none() && world.now < limit {
+            world.run_until(world.now + 10 * MS);
+        }
+        let k = world.log.newest().activated_quorum().map(|it| it.k);
+        require(&world, k == Some(1), "commits wait for a standby");
+    }
+}

@@ -77,7 +77,9 @@ pub(crate) fn standby_facts(
                 reachability: reachability(name),
                 cannot_seal: view.silent_for(name) > view.times.lease * DAEMON_ABSENCE_LEASES
                     || report.is_some_and(|report| report.health.fails(Code::InboundCalls)),
-                cannot_acknowledge: report.and_then(|report| cannot_confirm(report, late_for)),
+                cannot_acknowledge: report
+                    .filter(|report| !starts_with_cluster(view, report))
+                    .and_then(|report| cannot_confirm(report, late_for)),
                 is_connected,
                 verified_for: found
                     .and_then(|standby| standby.proven_for_ms)
@@ -101,6 +103,14 @@ pub(crate) fn standby_facts(
             (name.clone(), facts)
         })
         .collect()
+}
+
+/// After a stop of the whole cluster, the primary can be up before the standbys. It must not open without them.
+fn starts_with_cluster(view: &ClusterView, report: &MemberReport) -> bool {
+    use PostgresStatus::{Starting, Stopped, Stopping};
+    let epoch_state = view.state.granted();
+    epoch_state.is_some_and(|it| it.reason.is_shutdown() && !it.is_activated)
+        && matches!(report.postgres, Stopping | Stopped(_) | Starting { .. })
 }
 
 /// A standby leaves the sync quorum before a planned stop, so that no commit waits for it.
