@@ -134,7 +134,7 @@ impl EndpointTasks {
         let maintain = async {
             let (mut plans, mut states) = (channels.plans.subscribe(), channels.states.subscribe());
             let (mut probe, mut failing_since) = (channels.probe.subscribe(), None);
-            let mut worked_at = Instant::now();
+            let (mut worked_at, mut was_off) = (Instant::now(), false);
             while let Some(endpoint) = self.setting().filter(|it| it.has_pooler && it.port == port)
             {
                 let route = plans.borrow_and_update().route.clone();
@@ -145,6 +145,10 @@ impl EndpointTasks {
                 } else if worked_at.elapsed() > RESTART_AFTER {
                     self.stop_broken_pooler(port, services).await;
                     worked_at = Instant::now();
+                }
+                // Stopping the units takes seconds, in which the last report would no longer be true.
+                if !std::mem::replace(&mut was_off, route == Route::Off) && was_off {
+                    self.report(&endpoint, &channels, Ok(false), &mut None);
                 }
                 let began = Instant::now();
                 let result = Box::pin(self.maintain(&endpoint, &route, &channels, services)).await;
