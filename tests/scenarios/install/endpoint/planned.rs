@@ -161,6 +161,7 @@ fn restarts_reloads_and_reboots_cause_no_error_and_a_stuck_transaction_is_not_ki
         "the address moved back"
     );
     paths.iter().try_for_each(Applications::finish)?;
-    stop_and_start(&site, &own[0])?;
+    let login = format!("{} user=app password={}", own[0], site.password);
+    stop_and_start(&site, &login)?;
     site.machines.finish()
 }
