@@ -112,6 +112,8 @@ impl Sampler {
             (_, "MemberStatus.addresses" | "Addresses.peer" | "Status.cluster_id") => true,
             // `scrub` would wait for the result.
             (_, "MemberScrub.is_pending") => false,
+            // `sessions` would be refused.
+            (_, "Summary.is_stopped") => false,
             // It would hide the member that each of the six kinds names.
             (Fill::Populated, "Request.to") => index >= 6,
             (Fill::Populated, _) => true,
