@@ -20,6 +20,7 @@ pub mod server;
 pub mod sizing;
 pub mod systemd;
 pub mod unused;
+pub mod yaml_limits;
 mod zone;
 
 use std::fs::File;

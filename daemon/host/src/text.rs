@@ -6,6 +6,9 @@ use std::fs::File;
 use std::io::{self, ErrorKind, Read};
 use std::path::Path;
 
+/// The limit of a file. The largest real ones, bundles of certificates, have a quarter of it.
+pub const MAX_BYTES: usize = 1 << 20;
+
 /// Reads a file with [`read_from`].
 pub fn read(path: &Path) -> io::Result<String> {
     read_from(File::open(path)?)
@@ -15,9 +18,13 @@ pub fn read(path: &Path) -> io::Result<String> {
 ///
 /// # Errors
 /// Malformed input is [`ErrorKind::InvalidData`]. The message quotes nothing, as it may be a secret.
-pub fn read_from(mut input: impl Read) -> io::Result<String> {
+/// Input beyond [`MAX_BYTES`] is [`ErrorKind::FileTooLarge`].
+pub fn read_from(input: impl Read) -> io::Result<String> {
     let mut bytes = Vec::new();
-    input.read_to_end(&mut bytes)?;
+    if input.take(MAX_BYTES as u64 + 1).read_to_end(&mut bytes)? > MAX_BYTES {
+        let cause = format!("the input is larger than {} MiB", MAX_BYTES >> 20);
+        return Err(io::Error::new(ErrorKind::FileTooLarge, cause));
+    }
     let (text, encoding, is_malformed) = encoding_rs::UTF_8.decode(&bytes);
     if !is_malformed {
         return Ok(text.into_owned());
@@ -48,6 +55,14 @@ mod tests {
         for bytes in files {
             assert_eq!(read_from(&bytes[..]).unwrap(), clean);
         }
+    }
+
+    #[test]
+    fn endless_input_is_refused() {
+        let at_limit = io::repeat(b'x').take(MAX_BYTES as u64);
+        assert_eq!(read_from(at_limit).unwrap().len(), MAX_BYTES);
+        let error = read_from(io::repeat(b'x')).unwrap_err();
+        assert_eq!(error.to_string(), "the input is larger than 1 MiB");
     }
 
     #[test]

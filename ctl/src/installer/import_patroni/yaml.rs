@@ -43,6 +43,7 @@ impl Node {
 
 /// Parses one document.
 pub fn parse(document: &str) -> Result<Node, serde_yaml_ng::Error> {
+    crate::host::yaml_limits::check(document)?;
     Reader { document }.deserialize(serde_yaml_ng::Deserializer::from_str(document))
 }
 

@@ -4,7 +4,6 @@ mod progress;
 mod protect;
 mod render;
 
-use std::io::Read as _;
 use std::path::Path;
 use std::time::Duration;
 
@@ -24,8 +23,6 @@ use progress::{Session, state_of, unchanged};
 const REPLY_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long `database` may read the archive. A short `--timeout` must not cost archived WAL.
 const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(60);
-/// The largest report that is read, in bytes.
-const REPORT_LIMIT: u64 = 1 << 20;
 
 /// Runs a subcommand of `handoff`.
 ///
@@ -134,10 +131,9 @@ fn read_token(path: &Path) -> Result<String, CliError> {
         CliError::new(ExitKind::Usage, text)
     };
     let text = if path == Path::new("-") {
-        cluster_host::text::read_from(std::io::stdin().take(REPORT_LIMIT))
+        cluster_host::text::read_from(std::io::stdin())
     } else {
-        std::fs::File::open(path)
-            .and_then(|file| cluster_host::text::read_from(file.take(REPORT_LIMIT)))
+        cluster_host::text::read(path)
     };
     let text = text.map_err(|error| invalid(error.to_string()))?;
     let report: serde_json::Value = serde_json::from_str(&text).unwrap_or_default();

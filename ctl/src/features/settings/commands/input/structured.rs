@@ -7,6 +7,7 @@ use cluster_core::features::settings::table::SETTINGS;
 use serde_yaml_ng::Value;
 
 use super::entry::Entry;
+use crate::host::yaml_limits;
 
 /// The fields that are maps, with the prefix of their settings keys.
 const MAPS: [(&str, &str); 8] = [
@@ -20,15 +21,27 @@ const MAPS: [(&str, &str); 8] = [
     ("zones", "zones."),
 ];
 
+/// Each name that is not found, as after an alias, costs a search of the remaining text.
+const MAX_MISSES: usize = 100;
+
 /// Reads a document. Both formats are parsed into YAML's value, which refuses duplicate keys.
 pub(super) fn read(text: &str) -> Result<Vec<Entry>, Vec<String>> {
     let document: Value = if text.trim_start().starts_with('{') {
         serde_json::from_str(text).map_err(|error| vec![format!("invalid JSON: {error}")])?
     } else {
-        serde_yaml_ng::from_str(text).map_err(|error| vec![format!("invalid YAML: {error}")])?
+        yaml_limits::check(text)
+            .and_then(|()| serde_yaml_ng::from_str(text))
+            .map_err(|error| vec![format!("invalid YAML: {error}")])?
     };
     let mut reader = Reader::default();
-    reader.find_lines(text, &mut 0, &document);
+    let code = text
+        .lines()
+        .map(|line| match line.trim_start().starts_with('#') {
+            true => "",
+            false => line,
+        });
+    let code = Vec::from_iter(code).join("\n");
+    reader.find_lines(&mut (code.as_str(), 1), &document);
     for (field, value) in reader.fields("the document", &document) {
         match field.as_str() {
             "revision" | "sources" => {}
@@ -49,29 +62,33 @@ struct Reader {
     problems: Vec<String>,
     /// The line of each field, by the address of its value in the document.
     lines: BTreeMap<*const Value, usize>,
+    /// How many names were not found in the text.
+    misses: usize,
 }
 
 impl Reader {
     /// The parsers keep the order of fields but not their positions, so this looks for each name
-    /// after the previous one.
-    fn find_lines(&mut self, text: &str, from: &mut usize, value: &Value) {
+    /// after the previous one. `rest` is the remaining text without comment lines, and its first line.
+    fn find_lines(&mut self, rest: &mut (&str, usize), value: &Value) {
         for item in value.as_sequence().into_iter().flatten() {
-            self.find_lines(text, from, item);
+            self.find_lines(rest, item);
         }
         for (name, field) in value.as_mapping().into_iter().flatten() {
-            let (name, start) = (scalar(name).unwrap_or_default(), *from);
-            let is_name = |end: &usize| {
-                let line = text[..*end].rsplit('\n').next().unwrap_or_default();
-                let rest = text[*end..].trim_start_matches(['"', '\'', ' ']);
-                rest.starts_with(':') && !line.trim_start().starts_with('#')
-            };
-            let found = text[start..].match_indices(name.as_str());
-            if let Some(end) = found.map(|(at, _)| start + at + name.len()).find(is_name) {
-                self.lines
-                    .insert(std::ptr::from_ref(field), text[..end].split('\n').count());
-                *from = end;
+            if self.misses == MAX_MISSES {
+                return;
             }
-            self.find_lines(text, from, field);
+            let (name, (text, line)) = (scalar(name).unwrap_or_default(), *rest);
+            let found = text.match_indices(':').find(|(at, _)| {
+                let before = text[..*at].trim_end_matches(['"', '\'', ' ']);
+                before.ends_with(&name)
+            });
+            if let Some((at, _)) = found {
+                *rest = (&text[at + 1..], line + text[..at].matches('\n').count());
+                self.lines.insert(std::ptr::from_ref(field), rest.1);
+            } else {
+                self.misses += 1;
+            }
+            self.find_lines(rest, field);
         }
     }
 
