@@ -184,6 +184,25 @@ fn a_staged_copy_brings_its_wal_and_a_damaged_one_is_discarded() {
         b.stop().await?;
         b.start().await?;
         b.wait_end_of_wal().await?;
+        let copies = b.postgres.slots().list().await?;
+        assert!(copies.iter().any(|it| it.name == "cdc" && !it.lacks_wal));
+        let first = "SELECT pg_walfile_name(restart_lsn) FROM pg_replication_slots \
+                     WHERE slot_name = 'cdc'";
+        let first = b.data_dir().join("pg_wal").join(a.text(first).await?);
+        let name = first.file_name().unwrap().to_string_lossy();
+        let mut path = first.clone();
+        // The segment may be on any timeline.
+        for (other, lacks_wal) in [
+            (format!("00000009{}", &name[8..]), false),
+            ("gone".into(), true),
+        ] {
+            let other = first.with_file_name(other);
+            std::fs::rename(std::mem::replace(&mut path, other.clone()), other)?;
+            let copies = b.postgres.slots().list().await?;
+            let copy = copies.iter().find(|it| it.name == "cdc").unwrap();
+            assert_eq!(copy.lacks_wal, lacks_wal);
+        }
+        std::fs::rename(path, &first)?;
         b.promote(2, 3).await?;
 
         let names = "SELECT string_agg(slot_name, ',') FROM pg_replication_slots";

@@ -96,7 +96,7 @@ SELECT slot_name::text AS slot_name, active, (restart_lsn - '0/0')::int8 AS rest
 FROM pg_replication_slots WHERE slot_type = 'physical' AND NOT temporary";
 
 /// All slots, with the fields of `ObservedSlot`. Columns that older versions lack are read through
-/// `to_jsonb`.
+/// `to_jsonb`. `pg_wal` is listed only if a slot's first segment is not on the current timeline, and then once.
 pub(crate) const ALL_SLOTS: &str = "\
 SELECT s.slot_name::text AS name, s.database::text AS database, s.plugin::text AS plugin, s.active, \
   (s.restart_lsn - '0/0')::int8 AS restart, s.temporary, \
@@ -110,12 +110,15 @@ SELECT s.slot_name::text AS name, s.database::text AS database, s.plugin::text A
   (s.confirmed_flush_lsn - '0/0')::int8 AS confirmed, s.catalog_xmin::text AS catalog_xmin, \
   s.database IS NOT NULL AND (pg_stat_file('pg_logical/snapshots/' || replace(s.restart_lsn::text, '/', '-') || '.snap', \
     true)).size IS NOT NULL AS has_snapshot, pg_is_in_recovery() AS in_recovery, \
-  CASE WHEN s.database IS NOT NULL AND pg_is_in_recovery() THEN NOT EXISTS ( \
-    SELECT FROM pg_ls_dir('pg_wal') AS file WHERE substr(file, 9) = ( \
-      SELECT upper(lpad(to_hex(lsn >> 32), 8, '0') || lpad(to_hex((lsn & 4294967295) \
-        / pg_size_bytes(current_setting('wal_segment_size'))), 8, '0')) \
-      FROM int8(s.restart_lsn - '0/0') AS lsn)) ELSE false END AS lacks_wal \
-FROM pg_replication_slots s CROSS JOIN LATERAL (SELECT to_jsonb(s)) AS more(of)";
+  CASE WHEN s.database IS NULL OR NOT pg_is_in_recovery() THEN false \
+    WHEN s.restart_lsn IS NULL THEN true \
+    WHEN (pg_stat_file('pg_wal/' || (SELECT upper(lpad(to_hex(timeline_id), 8, '0')) \
+      FROM pg_control_checkpoint()) || segment, true)).size IS NOT NULL THEN false \
+    ELSE segment NOT IN (SELECT substr(file, 9) FROM pg_ls_dir('pg_wal') AS file) END AS lacks_wal \
+FROM pg_replication_slots s CROSS JOIN LATERAL (SELECT to_jsonb(s)) AS more(of) \
+  CROSS JOIN LATERAL (SELECT upper(lpad(to_hex(lsn >> 32), 8, '0') || lpad(to_hex((lsn & 4294967295) \
+    / pg_size_bytes(current_setting('wal_segment_size'))), 8, '0')) \
+    FROM int8(s.restart_lsn - '0/0') AS lsn) AS first(segment)";
 
 /// The fields of `ReplicationCapacity`.
 pub(crate) const REPLICATION_CAPACITY: &str = "\
