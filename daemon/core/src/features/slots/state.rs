@@ -233,6 +233,9 @@ pub struct SlotRecord {
     /// primary.
     #[serde(skip)]
     pub is_ahead_for: u32,
+    /// Number of polls for which advancing the copy has been deferred.
+    #[serde(skip)]
+    pub is_deferred_for: u32,
 }
 
 #[cfg(test)]

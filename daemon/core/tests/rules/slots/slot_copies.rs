@@ -19,6 +19,7 @@ struct Standby {
     known: SlotRecords,
     primary: Vec<SlotReport>,
     is_current: bool,
+    replayed: Lsn,
 }
 
 /// One for which the slot is declared, and one for which it is not.
@@ -28,6 +29,7 @@ fn standbys() -> [Standby; 2] {
         known: SlotRecords::new(),
         primary: vec![report(&slot(20))],
         is_current: true,
+        replayed: Lsn(1000),
     })
 }
 
@@ -45,7 +47,7 @@ impl Standby {
             known: &self.known,
             cannot_decode: None,
             has_logical_wal: true,
-            replayed: Lsn(1000),
+            replayed: self.replayed,
         });
         self.known.clone_from(&plan.known);
         plan
@@ -85,6 +87,29 @@ fn a_copy_is_staged_until_it_is_installed_and_then_advanced() {
         assert!(!plan.reports[0].needs_restart && plan.unfinished.is_empty());
         standby.primary[0].confirmed = Some(Lsn(2000));
         assert_eq!(standby.plan(&[slot(20)]).steps, [decode(1000)]);
+    }
+}
+
+#[test]
+fn behind_an_open_transaction_a_copy_is_advanced_in_proportion_to_the_work() {
+    const BEHIND: u64 = 80 << 20;
+    let polls_until_advanced = |change: fn(&mut SlotReport)| {
+        let [mut standby, _] = standbys();
+        let mut copy = [slot(BEHIND)];
+        copy[0].catalog_xmin = Some(u32::MAX);
+        (standby.replayed, standby.primary) = (Lsn(u64::MAX), vec![report(&copy[0])]);
+        standby.primary[0].confirmed = Some(Lsn(BEHIND + 1));
+        change(&mut standby.primary[0]);
+        (1..100).find(|_| !standby.plan(&copy).steps.is_empty())
+    };
+    assert_eq!(polls_until_advanced(|_| ()), Some(10));
+    let urgent: [fn(&mut SlotReport); 3] = [
+        |it| it.confirmed = Some(Lsn(BEHIND * 3 / 2)),
+        |it| it.restart = Some(Lsn(BEHIND)),
+        |it| it.catalog_xmin = Some(3),
+    ];
+    for change in urgent {
+        assert_eq!(polls_until_advanced(change), Some(1));
     }
 }
 

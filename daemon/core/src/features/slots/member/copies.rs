@@ -10,12 +10,16 @@
 
 use super::plan::{SlotPlan, SlotStep, SlotsView, slot_report};
 use super::sync;
+use crate::base::Lsn;
 use crate::base::slot::SlotReport;
 use crate::features::slots::state::{ObservedSlot, SlotRecord};
 
 /// How many consecutive checks must find the copy ahead of the primary's slot before it counts as
 /// stale. Reports from the primary can lag.
 const STALE_AFTER_CHECKS: u32 = 5;
+
+/// In bytes. Decoding this much takes 10 to 30 ms.
+const REREAD_PER_POLL: u64 = 8 << 20;
 
 const NO_COPY: &str = "has not been copied to this standby";
 
@@ -124,10 +128,32 @@ fn follow(
     if let (true, Some(to), Some((database, _))) = (is_usable, to, &found.logical)
         && Some(to) > found.confirmed
     {
-        let step = SlotStep::Decode(found.name.clone(), database.clone(), to);
-        plan.steps.push(step);
+        known.is_deferred_for += 1;
+        if view.state.moving_request().is_some()
+            || has_released(original, found)
+            || is_worth_decoding(found, to, known.is_deferred_for)
+        {
+            known.is_deferred_for = 0;
+            let step = SlotStep::Decode(found.name.clone(), database.clone(), to);
+            plan.steps.push(step);
+        }
     }
     is_usable
+}
+
+/// Whether the primary's slot no longer retains all WAL and catalog rows that the copy needs.
+fn has_released(original: &SlotReport, copy: &ObservedSlot) -> bool {
+    let xmins = original.catalog_xmin.zip(copy.catalog_xmin);
+    original.restart > copy.restart
+        || xmins.is_some_and(|(new, old)| new.wrapping_sub(old).cast_signed() > 0)
+}
+
+/// Each advance reads the WAL from the copy's `restart_lsn` again, and an open transaction holds that
+/// back. The advance waits until that is in proportion to the new WAL or the time since the last one.
+fn is_worth_decoding(copy: &ObservedSlot, to: Lsn, polls: u32) -> bool {
+    let (restart, confirmed) = copy.restart.zip(copy.confirmed).unwrap_or((to, to));
+    let allowed = (to.0 - confirmed.0) * 2 + u64::from(polls) * REREAD_PER_POLL;
+    confirmed.0.saturating_sub(restart.0) <= allowed
 }
 
 /// Drops a useless copy, at the latest before a promotion. PostgreSQL drops its own.
