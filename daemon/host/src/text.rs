@@ -17,13 +17,13 @@ pub fn read(path: &Path) -> io::Result<String> {
 /// Reads all input, without its byte order mark.
 ///
 /// # Errors
-/// Malformed input is [`ErrorKind::InvalidData`]. The message quotes nothing, as it may be a secret.
-/// Input beyond [`MAX_BYTES`] is [`ErrorKind::FileTooLarge`].
+/// Input that is malformed or beyond [`MAX_BYTES`] is [`ErrorKind::InvalidData`]. The message quotes
+/// nothing, as it may be a secret.
 pub fn read_from(input: impl Read) -> io::Result<String> {
     let mut bytes = Vec::new();
     if input.take(MAX_BYTES as u64 + 1).read_to_end(&mut bytes)? > MAX_BYTES {
         let cause = format!("the input is larger than {} MiB", MAX_BYTES >> 20);
-        return Err(io::Error::new(ErrorKind::FileTooLarge, cause));
+        return Err(io::Error::new(ErrorKind::InvalidData, cause));
     }
     let (text, encoding, is_malformed) = encoding_rs::UTF_8.decode(&bytes);
     if !is_malformed {
@@ -63,6 +63,7 @@ mod tests {
         assert_eq!(read_from(at_limit).unwrap().len(), MAX_BYTES);
         let error = read_from(io::repeat(b'x')).unwrap_err();
         assert_eq!(error.to_string(), "the input is larger than 1 MiB");
+        assert_eq!(error.kind(), ErrorKind::InvalidData);
     }
 
     #[test]
