@@ -1,10 +1,11 @@
 /*
  * libpq clients that write until stdin closes, and reconnect after every error.
  *
- * Usage: libpq_clients CONNINFO WRITERS PGBENCH_CLIENTS SCALE PAUSE_US RETRY_US
+ * Usage: libpq_clients CONNINFO WRITERS PGBENCH_CLIENTS SCALE PAUSE_US RETRY_US POOLED POOLED_PAUSE_US
  *
  * A writer inserts one row into "written" and pauses. A pgbench client runs pgbench's default
- * transaction without a pause; pgbench itself exits when it loses a connection.
+ * transaction without a pause; pgbench itself exits when it loses a connection. A pooled client is
+ * a writer that has its own pause, also after an error.
  *
  * stdout has a line for each acknowledged commit: the client, its sequence number, the time of the
  * acknowledgement, the time at which the session began (both Unix time in microseconds), and the
@@ -24,7 +25,7 @@
 enum { FLUSH_INTERVAL_MS = 20, SQL_BYTES = 256, ERROR_BYTES = 1024, PGBENCH_STATEMENTS = 7 };
 
 static const char *conninfo;
-static int writers, scale, pause_us, retry_us;
+static int writers, scale, pause_us, retry_us, first_pooled, pooled, pooled_pause_us;
 
 static long long now_us(void) {
     struct timespec now;
@@ -96,9 +97,11 @@ static bool run_pgbench(PGconn *session, int client, long long number, unsigned 
 
 static void *run_client(void *argument) {
     int client = (int)(intptr_t)argument;
-    bool is_writer = client < writers;
+    bool is_pooled = client >= first_pooled, is_writer = client < writers || is_pooled;
     unsigned seed = (unsigned)now_us() + 7919u * (unsigned)client;
     long long number = 0;
+    if (is_pooled)
+        usleep((long long)pooled_pause_us * (client - first_pooled) / pooled);
     for (;;) {
         bool is_cancelled = false;
         PGconn *session = PQconnectdb(conninfo);
@@ -112,29 +115,32 @@ static void *run_client(void *argument) {
                 break;
             printf("%d %lld %lld %lld %s\n", client, number, now_us(), connected, PQhost(session));
             if (is_writer)
-                usleep(pause_us);
+                usleep(is_pooled ? pooled_pause_us : pause_us);
         }
         if (client == 0)
             log_error(PQerrorMessage(session));
         PQfinish(session);
-        usleep(retry_us);
+        usleep(is_pooled ? pooled_pause_us : retry_us);
     }
     return NULL;
 }
 
 int main(int count, char **arguments) {
-    if (count != 7) {
-        fputs("usage: libpq_clients CONNINFO WRITERS PGBENCH_CLIENTS SCALE PAUSE_US RETRY_US\n",
+    if (count != 9) {
+        fputs("usage: libpq_clients CONNINFO WRITERS PGBENCH_CLIENTS SCALE PAUSE_US RETRY_US "
+              "POOLED POOLED_PAUSE_US\n",
               stderr);
         return 2;
     }
     conninfo = arguments[1];
     writers = atoi(arguments[2]);
-    int clients = writers + atoi(arguments[3]);
+    first_pooled = writers + atoi(arguments[3]);
     scale = atoi(arguments[4]);
     pause_us = atoi(arguments[5]);
     retry_us = atoi(arguments[6]);
-    for (intptr_t client = 0; client < clients; client++) {
+    pooled = atoi(arguments[7]);
+    pooled_pause_us = atoi(arguments[8]);
+    for (intptr_t client = 0; client < first_pooled + pooled; client++) {
         pthread_t thread;
         int error = pthread_create(&thread, NULL, run_client, (void *)client);
         if (error) {

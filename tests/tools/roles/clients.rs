@@ -15,7 +15,7 @@ use cluster_tests::cluster::member::POSTGRES_PORT;
 use cluster_tests::native::{self, Program};
 use tempfile::{NamedTempFile, TempPath};
 
-use super::method::{CONNECTION_OPTIONS, PAUSE, RETRY_DELAY, SCALE, Size};
+use super::method::{CONNECTION_OPTIONS, PAUSE, POOLED_PAUSE, RETRY_DELAY, SCALE, Size};
 use super::session::Session;
 
 /// The clients are not superusers, so they cannot take the connections reserved for a manager.
@@ -66,7 +66,7 @@ impl Commit {
         })
     }
 
-    /// Whether it is a writer's, and not a pgbench client's.
+    /// Whether it is a writer's, and not another client's.
     pub fn is_writer(&self) -> bool {
         self.is_writer
     }
@@ -80,7 +80,7 @@ pub struct Clients {
 }
 
 impl Clients {
-    /// Starts the writers and, in the large size, the pgbench clients.
+    /// Starts the writers, and the other clients of this size.
     pub fn start(cluster: &Cluster, size: Size, writers: u32, program: &Path) -> Result<Self> {
         let members = cluster.members.iter();
         let addresses: Vec<String> = members.map(|member| member.host.address.clone()).collect();
@@ -92,6 +92,8 @@ impl Clients {
         ));
         command.args([writers, size.pgbench_clients(), SCALE].map(|count| count.to_string()));
         command.args([PAUSE, RETRY_DELAY].map(|time| time.as_micros().to_string()));
+        command.arg(size.pooled_sessions().to_string());
+        command.arg(POOLED_PAUSE.as_micros().to_string());
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
         command.stderr(log_file(&log(cluster))?);
         let mut process = command.spawn().context("start the clients")?;
@@ -168,7 +170,7 @@ pub fn create_tables(cluster: &Cluster, primary: usize, size: Size) -> Result<()
 /// Removes the rows of earlier clients, which have the same keys.
 pub fn clear_rows(cluster: &Cluster, primary: usize, size: Size) -> Result<()> {
     let statement = match size {
-        Size::Small => "TRUNCATE written",
+        Size::Small | Size::Hundred | Size::Thousand => "TRUNCATE written",
         Size::Large => "TRUNCATE written, pgbench_history",
     };
     cluster.sql(primary, statement).map(drop)

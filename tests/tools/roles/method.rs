@@ -12,7 +12,10 @@ pub const PATRONI_VERSION: &str = "4.1";
 pub const WRITERS: u32 = 8;
 /// A writer's pause between rows, which keeps the small size from saturating the CPUs.
 pub const PAUSE: Duration = Duration::from_millis(5);
-/// Every client's pause after an error.
+/// A pooled session's pause after a row or an error. It spreads their logins, because two cores
+/// cannot complete 1,000 within the connect timeout.
+pub const POOLED_PAUSE: Duration = Duration::from_secs(10);
+/// Every other client's pause after an error.
 pub const RETRY_DELAY: Duration = Duration::from_millis(10);
 /// The clients' connection options. Two seconds is the shortest connect timeout before libpq 17.
 pub const CONNECTION_OPTIONS: &str = "target_session_attrs=read-write connect_timeout=2 \
@@ -61,6 +64,12 @@ impl System {
 pub enum Size {
     /// An empty database with only the writers.
     Small,
+    /// The same, with 100 more sessions that seldom write.
+    #[value(name = "100-sessions")]
+    Hundred,
+    /// The same, with 1,000 such sessions.
+    #[value(name = "1000-sessions")]
+    Thousand,
     /// pgbench scale 100 with 64 more clients, 2 GB of shared buffers and `max_wal_size` 8 GB.
     Large,
 }
@@ -70,6 +79,8 @@ impl Size {
     pub fn as_str(self) -> &'static str {
         match self {
             Size::Small => "small",
+            Size::Hundred => "100-sessions",
+            Size::Thousand => "1000-sessions",
             Size::Large => "large",
         }
     }
@@ -78,14 +89,23 @@ impl Size {
     pub fn default_rounds(self) -> u32 {
         match self {
             Size::Small => 5,
-            Size::Large => 3,
+            Size::Hundred | Size::Thousand | Size::Large => 3,
+        }
+    }
+
+    /// The number of sessions that are idle most of the time, like those of an application's pool.
+    pub fn pooled_sessions(self) -> u32 {
+        match self {
+            Size::Small | Size::Large => 0,
+            Size::Hundred => 100,
+            Size::Thousand => 1000,
         }
     }
 
     /// The number of pgbench clients.
     pub fn pgbench_clients(self) -> u32 {
         match self {
-            Size::Small => 0,
+            Size::Small | Size::Hundred | Size::Thousand => 0,
             Size::Large => PGBENCH_CLIENTS,
         }
     }
@@ -94,6 +114,7 @@ impl Size {
     pub fn warm_up(self) -> Duration {
         match self {
             Size::Small => Duration::from_secs(6),
+            Size::Hundred | Size::Thousand => POOLED_PAUSE + Duration::from_secs(2),
             Size::Large => Duration::from_secs(30),
         }
     }
@@ -106,8 +127,8 @@ impl Size {
     /// The longest wait for throughput to recover after the outage.
     pub fn recovery_limit(self) -> Duration {
         match self {
-            Size::Small => Duration::from_secs(30),
-            Size::Large => Duration::from_secs(120),
+            Size::Small | Size::Hundred => Duration::from_secs(30),
+            Size::Thousand | Size::Large => Duration::from_secs(120),
         }
     }
 
@@ -120,8 +141,11 @@ impl Size {
             ("huge_pages", "off"),
             ("log_timezone", "UTC"),
         ];
-        if self == Size::Large {
-            parameters.extend([("shared_buffers", "2GB"), ("max_wal_size", "8GB")]);
+        match self {
+            Size::Small => {}
+            Size::Hundred => parameters.push(("max_connections", "200")),
+            Size::Thousand => parameters.push(("max_connections", "1100")),
+            Size::Large => parameters.extend([("shared_buffers", "2GB"), ("max_wal_size", "8GB")]),
         }
         parameters
     }

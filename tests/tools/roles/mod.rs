@@ -40,7 +40,7 @@ pub struct Arguments {
     /// Use this database size and load.
     #[arg(long, value_enum, default_value = "small")]
     size: Size,
-    /// Run this many rounds [default: 5 if small, 3 if large].
+    /// Run this many rounds [default: 5 if small, otherwise 3].
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: Option<u32>,
     /// Measure only these events, and do not update the page.

@@ -8,7 +8,8 @@ use cluster_tests::measure::commits::{RECOVERED_PERCENT, median};
 
 use super::event::Event;
 use super::method::{
-    PATRONI_VERSION, PAUSE, PGBENCH_CLIENTS, RETRY_DELAY, SCALE, Size, System, WRITERS,
+    PATRONI_VERSION, PAUSE, PGBENCH_CLIENTS, POOLED_PAUSE, RETRY_DELAY, SCALE, Size, System,
+    WRITERS,
 };
 use super::trial::Trial;
 
@@ -87,6 +88,11 @@ impl Report {
     fn method(&self) -> String {
         let load = match self.size {
             Size::Small => "The database is otherwise empty and idle.".to_owned(),
+            Size::Hundred | Size::Thousand => format!(
+                "Another {} sessions insert a row, or reconnect, every {} s.",
+                self.size.pooled_sessions(),
+                POOLED_PAUSE.as_secs()
+            ),
             Size::Large => format!(
                 "Another {PGBENCH_CLIENTS} clients run pgbench's default transaction at scale {SCALE} and \
                  reconnect in the same way; throughput is theirs. `shared_buffers` is 2 GB and \

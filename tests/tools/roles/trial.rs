@@ -179,7 +179,7 @@ fn find_outage(
 
 /// The commits that count as throughput: those of the pgbench clients if there are any.
 fn load_times(clients: &Clients, size: Size) -> Vec<Duration> {
-    clients.times(|commit| size == Size::Small || !commit.is_writer())
+    clients.times(|commit| size != Size::Large || !commit.is_writer())
 }
 
 /// Returns the time at which throughput recovered, or `None` if it did not within the limit.
