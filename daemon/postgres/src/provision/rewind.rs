@@ -9,8 +9,7 @@
 
 use std::fs;
 
-use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use cluster_core::{Lsn, TimelineId};
 use cluster_host::files;
@@ -19,6 +18,7 @@ use clusterd_guard::mutants::{self, Mutant};
 
 use crate::marker::Marker;
 use crate::options::Upstream;
+use crate::wal::unused::is_written;
 use crate::{DataDir, Error, Postgres, ToolExit, durable_file};
 
 /// The result of a rewind.
@@ -162,7 +162,11 @@ impl DataDir {
             names.append(&mut self.wal.segments_from(at_fork(timeline))?);
         }
         // Recycled segments contain no WAL of this timeline yet.
-        names.retain(|name| has_matching_page_address(&wal, *name, segment_bytes));
+        names.retain(|name| {
+            let file = fs::File::open(name.path_in(&wal));
+            file.and_then(|file| is_written(&file, *name, segment_bytes))
+                .unwrap_or(false)
+        });
         let root = self.state_dir.join("divergent-wal");
         durable_file::make_directory(&root, self.owner)?;
         let needed = names.len() as u64 * segment_bytes;
@@ -197,13 +201,4 @@ impl DataDir {
             saved_bytes: needed,
         })
     }
-}
-
-/// Whether the address in a segment's first page matches its file name. A recycled segment has an
-/// older one.
-fn has_matching_page_address(wal: &Path, name: SegmentName, segment_bytes: u64) -> bool {
-    let mut page = [0; 8];
-    // xlp_magic u16, xlp_info u16, xlp_tli u32, xlp_pageaddr u64 (xlog_internal.h).
-    let read = fs::File::open(name.path_in(wal)).and_then(|file| file.read_exact_at(&mut page, 8));
-    read.is_ok() && name.start(segment_bytes) == Some(Lsn(u64::from_ne_bytes(page)))
 }

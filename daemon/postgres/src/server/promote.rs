@@ -97,16 +97,14 @@ impl Postgres {
         let newest = self
             .wal()
             .write_placeholders(timeline, sealed.checkpointed)?;
+        let end = WalEnd {
+            timeline: newest,
+            lsn: sealed.end,
+        };
+        self.remove_unused_segments(end).await;
         // A gap in the WAL archive is better than a cluster without a primary.
         if self.options().archive_command.is_some()
-            && let Err(error) = self.inherit_archiving(
-                archived,
-                WalEnd {
-                    timeline: newest,
-                    lsn: sealed.end,
-                },
-                sealed.segment,
-            )
+            && let Err(error) = self.inherit_archiving(archived, end, sealed.segment)
         {
             tracing::error!(%error, "could not resubmit WAL for archiving before the promotion; the archive may have \
              a gap");

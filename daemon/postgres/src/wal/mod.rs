@@ -9,6 +9,7 @@ pub(crate) mod lineage;
 pub(crate) mod remote;
 pub(crate) mod stranded;
 mod tail;
+pub(crate) mod unused;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

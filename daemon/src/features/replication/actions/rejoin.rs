@@ -9,7 +9,9 @@ use cluster_core::base::address::Address;
 use cluster_core::base::remote_primary::{self, RemotePrimary};
 use cluster_core::cluster::view::ConflictKind;
 use cluster_core::features::replication::member::dead_ends;
-use cluster_core::{ClusterState, Epoch, Incarnation, Lsn, MemberName, TimelineId, WalFrom};
+use cluster_core::{
+    ClusterState, Epoch, Incarnation, Lsn, MemberName, TimelineId, WalEnd, WalFrom,
+};
 use cluster_host::error_chain;
 use cluster_postgres::{ConfigInputs, Gate, Upstream};
 use tokio::time::timeout;
@@ -112,15 +114,13 @@ impl ActionExecutor {
         };
         Box::pin(self.keep_unarchived_wal(Rejoin::Attach, context)).await?;
         // Following an epoch is also a promise never to acknowledge WAL of an older one.
-        let record = self
-            .durable
-            .change(move |record| {
-                record.min_epoch = record.min_epoch.max(epoch);
-                record.promoted = Epoch::NONE;
-                record.line = record.line.max(Some(epoch));
-            })
-            .await?;
-        if record.min_epoch > epoch {
+        let recorded = self.durable.change(move |record| {
+            record.min_epoch = record.min_epoch.max(epoch);
+            record.promoted = Epoch::NONE;
+            record.line = record.line.max(Some(epoch));
+        });
+        let (record, ()) = tokio::join!(recorded, self.prepare_timeline_switch(context));
+        if record?.min_epoch > epoch {
             return Err(Error::Other(format!(
                 "this member has already promised an epoch newer than {epoch}"
             )));
@@ -140,6 +140,23 @@ impl ActionExecutor {
             started.map_err(failed_to("start the standby"))?;
         }
         Ok(outcome)
+    }
+
+    /// Replay would stall while PostgreSQL removes the unused segments, and its fsyncs would delay the
+    /// first commits on the new primary.
+    async fn prepare_timeline_switch(&self, context: &ActionContext) {
+        let inputs = self.postgres.config().inputs();
+        if let Some((timeline, lsn)) = context.end_of_wal
+            && context
+                .state
+                .followable()
+                .is_some_and(|it| it.timeline > timeline)
+            && inputs.upstream.is_none()
+            && inputs.restore_command.is_none()
+        {
+            let end = WalEnd { timeline, lsn };
+            self.postgres.remove_unused_segments(end).await;
+        }
     }
 
     /// Stops the server and erases what it has beyond its last record that the upstream will not continue.
