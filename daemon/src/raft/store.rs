@@ -218,18 +218,17 @@ impl ClusterStore {
         nodes.iter().filter_map(name).collect()
     }
 
-    /// Starts an election for this member, at most every 30 s, and returns whether it did.
+    /// Starts an election for this member, at most every 30 s in one epoch, and returns whether it did.
     ///
     /// The caller must ensure that the primary's lease outlasts two elections.
     pub async fn elect(&self) -> bool {
+        let epoch = self.state().state.epoch();
         {
             let mut last = self.shared.last_elect.lock();
-            let now = Instant::now();
-            if last.is_some_and(|last| now.saturating_duration_since(last) < MIN_ELECTION_INTERVAL)
-            {
+            if last.is_some_and(|(of, at)| of == epoch && at.elapsed() < MIN_ELECTION_INTERVAL) {
                 return false;
             }
-            *last = Some(now);
+            *last = Some((epoch, Instant::now()));
         }
         let role = self.shared.role.borrow().clone();
         let contact = *self.shared.last_leader_contact.borrow();

@@ -25,7 +25,7 @@ pub struct LeaderMemory {
     ended: Option<(Epoch, BootTime)>,
     requests: BTreeMap<RequestId, (Step, BootTime)>,
     progress: ProgressMemory,
-    /// When another member was last asked to take over.
+    /// When another member was last asked to take over in the current epoch.
     pub elect_asked: Option<BootTime>,
     grants: Vec<BootTime>,
     newest_grant: Epoch,
@@ -132,6 +132,7 @@ impl LeaderMemory {
         if state.epoch() > self.newest_grant {
             if self.newest_grant != Epoch::NONE {
                 self.grants.push(at);
+                self.elect_asked = None;
             }
             self.newest_grant = state.epoch();
         }

@@ -107,3 +107,16 @@ fn a_slow_recovery_does_not_keep_a_grant_that_another_member_could_use() {
     fixture.report("b").used = Epoch(2);
     assert!(keeps_grant(&fixture));
 }
+
+#[test]
+fn a_new_epoch_permits_another_move_of_the_leadership() {
+    let (mut memory, mut fixture) = (LeaderMemory::default(), Fixture::new());
+    advances(&mut memory, &fixture, 1);
+    memory.elect_asked = Some(BootTime(Duration::from_secs(1)));
+    advances(&mut memory, &fixture, 2);
+    assert!(memory.elect_asked.is_some());
+    let latest = fixture.state.latest_epoch.as_mut().expect("an epoch");
+    latest.epoch = latest.epoch.next();
+    advances(&mut memory, &fixture, 3);
+    assert_eq!(memory.elect_asked, None);
+}

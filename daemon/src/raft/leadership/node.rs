@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use cluster_core::base::lease::{LeaderVote, LeaseTimes};
 use cluster_core::cluster::command::COMMAND_VERSION;
-use cluster_core::{Applied, Command, NodeId, Rejected, StampedCommand};
+use cluster_core::{Applied, Command, Epoch, NodeId, Rejected, StampedCommand};
 use cluster_host::clock::now_unix_ms;
 use openraft::ServerState;
 use openraft::error::{ClientWriteError, RaftError};
@@ -44,7 +44,7 @@ pub(crate) struct Shared {
     pub heartbeats: HeartbeatSchedule,
     /// Whether this member is sending reports, which show the leader that it can be called.
     pub is_reporting: AtomicBool,
-    pub last_elect: parking_lot::Mutex<Option<Instant>>,
+    pub last_elect: parking_lot::Mutex<Option<(Epoch, Instant)>>,
     /// The start of the last check that found no later Raft generation.
     pub generation_checked_at: parking_lot::Mutex<Option<Instant>>,
     pub join_handler: JoinHandler,

@@ -11,7 +11,8 @@ use crate::cluster::verdict::{Verdict, VoterChange, propose};
 use crate::cluster::view::ClusterView;
 use crate::features::planned_work::leader::requests;
 
-/// Minimum interval between attempts to move leadership (`docs/internals/design.md`, section 4).
+/// Minimum interval between attempts to move leadership in one epoch (`docs/internals/design.md`,
+/// section 4).
 pub const MIN_ELECTION_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Removes nodes that belong to no member, and adds new or replacement nodes.
