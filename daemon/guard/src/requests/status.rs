@@ -1,10 +1,10 @@
 //! Builds the reply to a `Status` request.
 
-use crate::clock;
 use crate::guard::{CachedScan, Guard};
 use crate::process_set::ProcessSet;
-use crate::processes::DirectoryId;
+use crate::processes::{self, DirectoryId};
 use crate::protocol::Status;
+use crate::{clock, priority};
 
 /// The minimum interval between `/proc` scans while the postmaster is running. Scanning is the
 /// guard's only significant cost. A cached scan is never used to report an empty set.
@@ -15,6 +15,7 @@ impl Guard {
         if self.set.is_none() && self.killing.is_none() {
             self.path_directory = DirectoryId::of(&self.arguments.data_dir).ok();
         }
+        self.hasten_exiting_postmaster();
         let is_killed = self
             .killing
             .as_ref()
@@ -45,6 +46,17 @@ impl Guard {
 }
 
 impl Guard {
+    /// A dying postmaster wakes all its children before its parent is notified, and would then finish
+    /// its exit only after theirs.
+    fn hasten_exiting_postmaster(&self) {
+        if let Some(postmaster) = self.set.as_ref().and_then(|set| set.postmaster)
+            && processes::has_ended(postmaster.pid)
+        {
+            // It is an unreaped child, so its pid cannot have been reused.
+            let _ = priority::raise(postmaster.pid);
+        }
+    }
+
     /// The cached scan, if it is recent and the postmaster has been running since.
     fn recent_scan(&self) -> Option<CachedScan> {
         let set = self.set.as_ref().filter(|_| self.killing.is_none())?;
