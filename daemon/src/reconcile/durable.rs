@@ -47,7 +47,10 @@ pub enum Error {
 #[derive(Clone)]
 pub struct DurableRecord {
     path: PathBuf,
+    /// What is on disk. Never locked during I/O, because the member loop's thread reads it.
     cached: Arc<Mutex<DurableState>>,
+    /// Held throughout a change.
+    writing: Arc<Mutex<()>>,
 }
 
 impl DurableRecord {
@@ -74,6 +77,7 @@ impl DurableRecord {
         Ok(DurableRecord {
             path,
             cached: Arc::new(Mutex::new(current)),
+            writing: Arc::default(),
         })
     }
 
@@ -92,14 +96,15 @@ impl DurableRecord {
     ) -> Result<DurableState, Error> {
         let record = self.clone();
         let written = tokio::task::spawn_blocking(move || {
-            let mut current = record.cached.lock();
+            let _writing = record.writing.lock();
+            let current = record.get();
             let mut new = current.clone();
             change(&mut new);
             new.min_epoch = new.min_epoch.max(current.min_epoch);
             new.used = new.used.max(current.used);
-            if new != *current {
+            if new != current {
                 write(&record.path, &new)?;
-                *current = new.clone();
+                *record.cached.lock() = new.clone();
             }
             Ok(new)
         });
@@ -156,6 +161,20 @@ mod tests {
             .await
             .expect("written");
         assert_eq!(after.min_epoch, Epoch(4));
+    }
+
+    #[tokio::test]
+    async fn a_change_neither_blocks_readers_nor_shows_before_it_is_written() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let record = DurableRecord::open(dir.path()).expect("empty");
+        let reader = record.clone();
+        let changed = record.change(move |durable| {
+            durable.min_epoch = Epoch(4);
+            let seen = reader.cached.try_lock().map(|it| it.min_epoch);
+            assert_eq!(seen, Some(Epoch::NONE));
+        });
+        changed.await.expect("written");
+        assert_eq!(record.get().min_epoch, Epoch(4));
     }
 
     #[test]

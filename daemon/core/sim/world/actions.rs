@@ -3,6 +3,7 @@
 
 use cluster_core::cluster::outcome::ActionOutcome;
 use cluster_core::cluster::view::Marker;
+use cluster_core::features::failover::member::seal::promise_during_fence;
 use cluster_core::{
     Action, ClusterState, Command, Epoch, Incarnation, Lsn, RequestId, SealReport, TimelineId,
     cancellation,
@@ -587,6 +588,9 @@ impl World {
             let armed = host.guard.armed.unwrap_or(Epoch::NONE);
             if self.mutant != Mutant::PromoteWithoutUsed {
                 host.durable.used = host.durable.used.max(held).max(armed);
+            }
+            if let Some(epoch) = promise_during_fence(&state, &host.name) {
+                host.durable.min_epoch = host.durable.min_epoch.max(epoch);
             }
             return Some(self.random.between(MS, 10 * MS));
         }

@@ -100,7 +100,9 @@ impl Claims {
                     .lease
                     .holder()
                     .may_serve(granted.epoch, now, &status.times);
-                if has_lease && (is_primary || granted.fork.is_some()) {
+                // keepalived takes 0.2 s, about as long as the promotion, which holds new clients.
+                let has_begun = status.own.used >= granted.epoch;
+                if has_lease && (is_primary || has_begun) {
                     self.primary_at = Some(now);
                     let priority =
                         primary_priority(&status.state, &status.reports, &status.me, granted.epoch);

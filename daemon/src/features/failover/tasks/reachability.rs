@@ -1,13 +1,15 @@
 //! Keeps clients from reaching a server that would reject them. While another member is the primary,
 //! a standby that is closed or too full to log them in refuses their connections, so that libpq tries
-//! the next host. Any other closed server makes them wait.
+//! the next host. Any other closed server makes them wait, and so does the target of a switchover, whose
+//! promotion would terminate them.
 
 use std::time::Duration;
 
-use cluster_core::{ClusterState, MemberName, PostgresStatus};
+use cluster_core::features::planned_work::state::request::Step;
+use cluster_core::{ClusterState, MemberName, PostgresStatus, RequestKind};
 use cluster_host::error_chain;
 use cluster_postgres::Reachability;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::reconcile::background::BackgroundTasks;
 
@@ -17,23 +19,33 @@ const STARTUP_INTERVAL: Duration = Duration::from_millis(2);
 const REPEAT_INTERVAL: Duration = Duration::from_millis(100);
 /// Delay after a failure, which usually means that the host lacks support.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
+/// The target of a switchover admits readers again if its promotion has not begun by then.
+const TARGET_HOLD_LIMIT: Duration = Duration::from_secs(1);
 
 impl BackgroundTasks {
     pub(crate) async fn maintain_reachability(mut self) {
         // An earlier daemon process may have left the server in any state.
         let mut is_open = false;
         let mut has_logged = false;
+        let mut target_since = None;
         loop {
             let state = std::sync::Arc::clone(&self.state.borrow_and_update().state);
             let status = self.postgres_status.borrow_and_update().clone();
             let is_full = matches!(status, PostgresStatus::Standby(_))
                 && self.findings.health().is_too_full_for_logins();
+            target_since = is_next_primary(&self.me, &state)
+                .then(|| target_since.unwrap_or_else(Instant::now));
             let wanted = || {
+                // The promotion may have ended while the caller waited for its lock.
+                let awaits_promotion = target_since
+                    .is_some_and(|it| it.elapsed() < TARGET_HOLD_LIMIT)
+                    && is_next_primary(&self.me, &self.state.borrow().state)
+                    && !self.postgres.config().inputs().keeps_sessions;
                 let is_closed = self.postgres.config().is_closed_to_clients();
                 let rejects_logins = is_full || is_closed && is_rejoining(&status);
                 if rejects_logins && has_other_primary(&self.me, &state) {
                     Reachability::Refused
-                } else if is_closed {
+                } else if is_closed || awaits_promotion {
                     Reachability::Held
                 } else {
                     Reachability::Open
@@ -97,4 +109,71 @@ fn is_rejoining(status: &PostgresStatus) -> bool {
 /// WAL from this member.
 fn has_other_primary(me: &MemberName, state: &ClusterState) -> bool {
     state.granted().is_some_and(|epoch| epoch.holder != *me)
+}
+
+/// Whether a switchover to this member has ended the old epoch, and not yet activated the new one.
+fn is_next_primary(me: &MemberName, state: &ClusterState) -> bool {
+    let is_target = state.moving_request().is_some_and(|request| {
+        matches!(request.kind, RequestKind::Switchover { .. })
+            && matches!(&request.step, Step::Drain { to } | Step::Moving { to } if to == me)
+    });
+    let granted = state.granted();
+    is_target && granted.is_none_or(|epoch| epoch.holder == *me && !epoch.is_activated)
+}
+
+#[cfg(test)]
+mod tests {
+    use cluster_core::{
+        Cause, Epoch, EpochState, Incarnation, Lsn, Phase, Request, RequestId, TimelineId,
+    };
+
+    use super::*;
+
+    fn name(text: &str) -> MemberName {
+        text.parse().expect("a member name")
+    }
+
+    #[test]
+    fn a_switchover_holds_clients_only_on_its_target_and_only_between_the_epochs() {
+        let id = RequestId("1".to_owned());
+        let request = Request {
+            id: id.clone(),
+            kind: RequestKind::Switchover { to: None },
+            by: String::new(),
+            at_unix_ms: 0,
+            index: 1,
+            step: Step::Drain { to: name("b") },
+            limit_ms: None,
+        };
+        for (holder, phase, is_activated, holds) in [
+            ("a", Phase::Granted, true, false),
+            ("a", Phase::Revoked, true, true),
+            ("b", Phase::Granted, false, true),
+            ("b", Phase::Granted, true, false),
+            ("c", Phase::Granted, false, false),
+        ] {
+            let state = ClusterState {
+                latest_epoch: Some(EpochState {
+                    epoch: Epoch(2),
+                    holder: name(holder),
+                    incarnation: Incarnation(1),
+                    timeline: TimelineId(2),
+                    start: Lsn(0),
+                    phase,
+                    fork: None,
+                    is_activated,
+                    reason: Cause::FirstPrimary,
+                    ended_because: None,
+                }),
+                requests: [(id.clone(), request.clone())].into(),
+                ..ClusterState::default()
+            };
+            assert_eq!(
+                is_next_primary(&name("b"), &state),
+                holds,
+                "{holder} {phase:?}"
+            );
+            assert!(!is_next_primary(&name("c"), &state));
+        }
+    }
 }

@@ -4,9 +4,10 @@
 use crate::base::finding::Code;
 use crate::base::postgres::Standby;
 use crate::base::sync_quorum::is_wal_prefix;
-use crate::base::{Epoch, MemberName, PostgresStatus, SealReport};
+use crate::base::{Cause, Epoch, MemberName, PostgresStatus, SealReport};
 use crate::cluster::action::{Action, MemberVerdict, act, idle};
 use crate::cluster::reason::Reason;
+use crate::cluster::state::ClusterState;
 use crate::cluster::view::{DurableState, MemberView};
 
 /// A server that is not consistent after this many milliseconds is sealed from its files.
@@ -178,4 +179,12 @@ pub fn seal_of_standby(
         end: standby.verified_end(),
         is_running: true,
     })
+}
+
+/// The epoch that the old primary of a switchover may promise while PostgreSQL is being killed. That is
+/// its next step in any case, and a promise alone is no seal.
+pub fn promise_during_fence(state: &ClusterState, me: &MemberName) -> Option<Epoch> {
+    let ended = state.own_epoch_state()?;
+    (ended.holder == *me && ended.ended_because == Some(Cause::Switchover))
+        .then(|| ended.epoch.next())
 }
