@@ -14,7 +14,7 @@ use cluster_tests::cluster::write_private;
 use cluster_tests::{Cluster, ClusterBuilder, Member, WAIT_TIMEOUT};
 
 use super::seaweedfs::{ACCESS_KEY, REGION, SECRET_KEY, SeaweedFs};
-use super::{Arguments, Store, Tool};
+use super::{Arguments, Operation, Store, Tool};
 
 /// The largest schema, in megabytes. Larger sizes are copies of it, which write no WAL.
 const TENANT_SIZE: u64 = 256;
@@ -51,7 +51,8 @@ impl Fixture {
         let builder = ClusterBuilder::new("bench-backup").members(1, 0);
         let cluster = builder.repository().mode("async").make()?;
         let volume = rustix::fs::statvfs(&cluster.folder)?;
-        let (free, needed) = ((volume.f_bavail * volume.f_frsize) >> 20, 3 * size + 2048);
+        let free = (volume.f_bavail * volume.f_frsize) >> 20;
+        let needed = needed_megabytes(arguments, size);
         ensure!(
             free > needed,
             "{} has {free} MB free, but {needed} MB are needed (set MATRIARCH_SCRATCH to use another volume)",
@@ -206,7 +207,8 @@ impl Fixture {
         })
     }
 
-    fn s3(&self) -> Option<&SeaweedFs> {
+    /// The S3 server, if the current repositories are on it.
+    pub fn s3(&self) -> Option<&SeaweedFs> {
         self.server.as_ref().filter(|_| self.store == Store::S3)
     }
 
@@ -283,6 +285,27 @@ impl Fixture {
             .arg(socket);
         psql
     }
+}
+
+/// The data, the backups at 30 % of it each, a restored copy, and WAL.
+fn needed_megabytes(arguments: &Arguments, size: u64) -> u64 {
+    // The floor comes first and is then removed. On S3, it has its objects twice.
+    let floor = 1 + usize::from(arguments.store.contains(&Store::S3));
+    let backups = arguments.tool.len().max(floor) as u64;
+    let copies = u64::from(arguments.selects_any(&[Operation::Restore, Operation::Delta]));
+    size * (10 + 3 * backups + 10 * copies) / 10 + 2048
+}
+
+/// The files of the databases, relative to the data directory.
+pub fn data_files(data: &Path) -> Result<Vec<PathBuf>> {
+    let mut files = Vec::new();
+    for database in fs::read_dir(data.join("base"))? {
+        for file in fs::read_dir(database?.path())? {
+            files.push(file?.path().strip_prefix(data)?.to_owned());
+        }
+    }
+    files.sort();
+    Ok(files)
 }
 
 /// Creates or empties a directory that `postgres` owns.

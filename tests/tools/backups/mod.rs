@@ -4,6 +4,7 @@
 
 mod commands;
 mod fixture;
+mod floor;
 mod latency;
 mod meter;
 mod report;
@@ -25,8 +26,8 @@ use report::Report;
 #[derive(Debug, Parser)]
 #[command(override_usage = "cargo xtask bench backup [OPTIONS]")]
 pub struct Arguments {
-    /// Generate about this many megabytes of data. Needs three times as much disk space, plus 2 GB;
-    /// set MATRIARCH_SCRATCH to use another volume.
+    /// Generate about this many megabytes of data. Needs 2.6 times as much disk space, or 1.6 times
+    /// without restore and delta, plus 2 GB; set MATRIARCH_SCRATCH to use another volume.
     #[arg(long, value_delimiter = ',', default_value = "512,5120", value_parser = value_parser!(u64).range(16..))]
     size: Vec<u64>,
     /// Add this many small relation files to the data.
@@ -59,6 +60,11 @@ pub struct Arguments {
 }
 
 impl Arguments {
+    /// The floor's threads. By default, Matriarch has at least two.
+    fn jobs(&self) -> u32 {
+        if self.jobs == 0 { 2 } else { self.jobs }
+    }
+
     fn selects_any(&self, operations: &[Operation]) -> bool {
         let mut selected = self.operation.iter();
         self.operation.is_empty() || selected.any(|operation| operations.contains(operation))

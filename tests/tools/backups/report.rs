@@ -1,6 +1,7 @@
 //! Prints each measurement as it arrives, and a Markdown table of all at the end.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use super::meter::Cost;
 use super::{Operation, Store, Tool};
@@ -28,6 +29,7 @@ pub struct Report {
     /// The WAL that is pushed and fetched in each round.
     pub wal_megabytes: u64,
     rows: BTreeMap<(Store, Operation), BTreeMap<Tool, Vec<Cost>>>,
+    floors: BTreeMap<(Store, Operation), Vec<Duration>>,
 }
 
 impl Report {
@@ -43,13 +45,37 @@ impl Report {
         );
     }
 
+    pub fn add_floor(&mut self, store: Store, operation: Operation, time: Duration) {
+        self.floors
+            .entry((store, operation))
+            .or_default()
+            .push(time);
+        println!(
+            "{store:?} {operation:?} floor: Seconds {:.2}",
+            time.as_secs_f64()
+        );
+    }
+
+    /// The floor's seconds, and Matriarch's time divided by them.
+    fn floor(&self, key: (Store, Operation)) -> String {
+        let Some(times) = self.floors.get(&key) else {
+            return "–".to_owned();
+        };
+        let floor = median(times, Duration::as_secs_f64);
+        match self.rows[&key].get(&Tool::Matriarch) {
+            Some(ours) => format!("{floor:.2} ({:.2})", median(ours, |it| it.seconds) / floor),
+            None => format!("{floor:.2}"),
+        }
+    }
+
     pub fn print(&self) {
         println!(
-            "\nMedians, as Matriarch / pgBackRest. The speedup is pgBackRest's time divided by Matriarch's, with the worst round in parentheses.\n"
+            "\nMedians, as Matriarch / pgBackRest. The speedup is pgBackRest's time divided by Matriarch's, with the worst round in parentheses. \
+             The floor is in seconds, with Matriarch's time divided by it in parentheses.\n"
         );
         let headings = COLUMNS.map(|(heading, ..)| heading).join(" | ");
-        println!("| Store | Operation | Speedup | {headings} | WAL MB/s |");
-        println!("|---|---|{}", "--:|".repeat(COLUMNS.len() + 2));
+        println!("| Store | Operation | Speedup | Floor | {headings} | WAL MB/s |");
+        println!("|---|---|{}", "--:|".repeat(COLUMNS.len() + 3));
         for ((store, operation), row) in &self.rows {
             let cell = |decimals: usize, value: &dyn Fn(&Cost) -> f64| {
                 let medians = row
@@ -67,8 +93,9 @@ impl Report {
                 _ => String::new(),
             };
             println!(
-                "| {store:?} | {operation:?} | {} | {cells} | {rate} |",
-                speedup(row)
+                "| {store:?} | {operation:?} | {} | {} | {cells} | {rate} |",
+                speedup(row),
+                self.floor((*store, *operation))
             );
         }
         println!();
@@ -91,7 +118,7 @@ fn speedup(row: &BTreeMap<Tool, Vec<Cost>>) -> String {
     }
 }
 
-fn median(costs: &[Cost], value: impl Fn(&Cost) -> f64) -> f64 {
+fn median<T>(costs: &[T], value: impl Fn(&T) -> f64) -> f64 {
     let mut values: Vec<f64> = costs.iter().map(value).collect();
     values.sort_by(f64::total_cmp);
     values[(values.len() - 1) / 2].midpoint(values[values.len() / 2])

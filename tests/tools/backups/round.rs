@@ -1,9 +1,10 @@
 //! One round: each operation once for each tool, with a check of its result.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use cluster_tests::cluster::host::Host;
@@ -12,7 +13,8 @@ use nix::sys::signal::Signal;
 
 use super::Operation::{self, Delta, Fetch, Full, Incremental, Push, Restore};
 use super::commands::Commands;
-use super::fixture::{Fixture, empty_directory};
+use super::fixture::{Fixture, data_files, empty_directory};
+use super::floor::{Floor, Mark};
 use super::report::Report;
 use super::{Arguments, Tool, meter};
 
@@ -40,8 +42,13 @@ pub fn run(fixture: &Fixture, arguments: &Arguments, report: &mut Report) -> Res
     };
     empty_directory(&fixture.copies())?;
     if arguments.selects_any(&[Full, Incremental, Restore, Delta]) {
-        for &tool in &arguments.tool {
-            round.back_up_and_restore(tool)?;
+        round.full_floors()?;
+        for (turn, &tool) in arguments.tool.iter().enumerate() {
+            let before_change = round.back_up_and_restore(tool)?;
+            if let Some(mark) = before_change.filter(|_| turn + 1 == arguments.tool.len()) {
+                round.incremental_floors(mark)?;
+            }
+            empty_directory(&fixture.copies())?;
         }
     }
     if arguments.selects_any(&[Push, Fetch]) {
@@ -57,7 +64,44 @@ impl Round<'_> {
         Ok(())
     }
 
-    fn back_up_and_restore(&mut self, tool: Tool) -> Result<()> {
+    fn add_floor(&mut self, operation: Operation, time: Duration) {
+        self.report.add_floor(self.fixture.store, operation, time);
+    }
+
+    fn full_floors(&mut self) -> Result<()> {
+        self.fixture.sql("CHECKPOINT")?;
+        let floor = Floor::full(self.fixture, self.arguments)?;
+        self.add_floor(Full, floor.stored_in);
+        if self.arguments.selects_any(&[Restore, Delta]) {
+            self.add_floor(Restore, floor.restore(&self.copy)?);
+            self.compare_copy()?;
+            empty_directory(&self.fixture.copies())?;
+        }
+        floor.remove()
+    }
+
+    /// Repeats the work of a tool's turn, on the copy that it has left.
+    fn incremental_floors(&mut self, before_change: Mark) -> Result<()> {
+        let floor = Floor::incremental(self.fixture, self.arguments, before_change)?;
+        self.add_floor(Incremental, floor.stored_in);
+        if self.arguments.selects_any(&[Delta]) {
+            self.add_floor(Delta, floor.delta(&self.copy)?);
+        }
+        floor.remove()
+    }
+
+    fn wal_floors(&mut self, segments: &[String]) -> Result<()> {
+        let floor = Floor::push(self.fixture, self.arguments, segments)?;
+        self.add_floor(Push, floor.stored_in);
+        if self.arguments.selects_any(&[Fetch]) {
+            self.add_floor(Fetch, floor.fetch(&self.fixture.copies())?);
+            self.compare_segments(segments)?;
+        }
+        floor.remove()
+    }
+
+    /// Returns the state before the change, if there was one.
+    fn back_up_and_restore(&mut self, tool: Tool) -> Result<Option<Mark>> {
         let arguments = self.arguments;
         let summary = self.back_up(Full, tool)?;
         if arguments.selects_any(&[Restore, Delta]) {
@@ -66,15 +110,17 @@ impl Round<'_> {
                 self.check_server(&summary)?;
             }
         }
-        if arguments.selects_any(&[Incremental, Delta]) {
-            self.change()?;
-            let summary = self.back_up(Incremental, tool)?;
-            if arguments.selects_any(&[Delta]) {
-                self.restore(Delta, tool)?;
-                self.check_server(&summary)?;
-            }
+        if !arguments.selects_any(&[Incremental, Delta]) {
+            return Ok(None);
         }
-        empty_directory(&self.fixture.copies())
+        let before_change = Mark::now(self.fixture)?;
+        self.change()?;
+        let summary = self.back_up(Incremental, tool)?;
+        if arguments.selects_any(&[Delta]) {
+            self.restore(Delta, tool)?;
+            self.check_server(&summary)?;
+        }
+        Ok(Some(before_change))
     }
 
     /// Returns the result of [`SUMMARY`] in the backup.
@@ -108,25 +154,26 @@ impl Round<'_> {
         })
     }
 
-    /// Restores, and compares every file of the tables and indexes with the idle server's.
     fn restore(&mut self, operation: Operation, tool: Tool) -> Result<()> {
         self.measure(
             operation,
             tool,
             self.commands.restore(tool, &self.copy, operation == Delta),
         )?;
+        self.compare_copy()
+    }
+
+    /// Compares every file of the tables and indexes with the idle server's.
+    fn compare_copy(&self) -> Result<()> {
         let data = self.fixture.member().data_dir();
-        for database in fs::read_dir(data.join("base"))? {
-            for file in fs::read_dir(database?.path())? {
-                let file = file?;
-                let (name, path) = (file.file_name().to_string_lossy().into_owned(), file.path());
-                let number = name
-                    .split(['_', '.'])
-                    .next()
-                    .and_then(|number| number.parse().ok());
-                if number >= Some(FIRST_USER_FILE) {
-                    require_equal(&path, &self.copy.join(path.strip_prefix(&data)?))?;
-                }
+        for file in data_files(&data)? {
+            let name = file.file_name().unwrap_or_default().to_string_lossy();
+            let number = name
+                .split(['_', '.'])
+                .next()
+                .and_then(|number| number.parse().ok());
+            if number >= Some(FIRST_USER_FILE) {
+                require_equal(&data.join(&file), &self.copy.join(&file))?;
             }
         }
         Ok(())
@@ -157,6 +204,7 @@ impl Round<'_> {
         signal(archiver, Signal::SIGSTOP)?;
         let segments = self.write_backlog()?;
         self.report.wal_megabytes = segments.len() as u64 * arguments.segment;
+        self.wal_floors(&segments)?;
         for (turn, &tool) in arguments.tool.iter().enumerate() {
             if turn > 0 {
                 Host::run(self.for_each(&segments, &data, "mv $status.done $status.ready"))?;
@@ -209,6 +257,12 @@ impl Round<'_> {
         );
         let fetch = fetch.replace("%p", "pg_wal/RECOVERYXLOG");
         self.measure(Fetch, tool, self.for_each(segments, &into, &fetch))?;
+        self.compare_segments(segments)
+    }
+
+    /// Compares the fetched segments with the server's, and removes them.
+    fn compare_segments(&self, segments: &[String]) -> Result<()> {
+        let (data, copies) = (self.fixture.member().data_dir(), self.fixture.copies());
         for segment in segments {
             require_equal(&data.join("pg_wal").join(segment), &copies.join(segment))?;
         }

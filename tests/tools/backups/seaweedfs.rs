@@ -21,6 +21,16 @@ pub const REGION: &str = "us-east-1";
 const TLS_PORT: u16 = 8443;
 const METRICS_PORT: u16 = 9327;
 
+/// As many as Matriarch keeps in flight with two jobs.
+const PARALLEL_REQUESTS: u32 = 16;
+
+#[derive(Clone, Copy)]
+pub enum Direction {
+    Upload,
+    /// The content is discarded.
+    Download,
+}
+
 /// The running server.
 pub struct SeaweedFs {
     server: Child,
@@ -136,16 +146,30 @@ impl SeaweedFs {
             .sum()
     }
 
+    /// Makes `curl` transfer objects through the proxy. It uploads from its working directory.
+    pub fn transfer(
+        &self,
+        curl: &mut Command,
+        direction: Direction,
+        bucket: &str,
+        names: &[String],
+    ) {
+        let url = format!("https://{}/{bucket}/", self.host.address);
+        let names = format!("{{{}}}", names.join(","));
+        sign(curl);
+        curl.args(["-fsS", "--fail-early", "--noproxy", "*", "--http1.1"]);
+        curl.args(["--parallel", "--parallel-immediate", "--parallel-max"]);
+        curl.arg(PARALLEL_REQUESTS.to_string());
+        match direction {
+            // Waiting for "100 Continue" would add a round trip.
+            Direction::Upload => curl.args(["--expect100-timeout", "0.001", "-T", &names, &url]),
+            Direction::Download => curl.args(["--output", "/dev/null", &(url + &names)]),
+        };
+    }
+
     fn s3(&self, method: &str, path: &str) -> Command {
         let mut curl = self.curl(&format!("http://127.0.0.1:8333/{path}"));
-        curl.args([
-            "--request",
-            method,
-            "--aws-sigv4",
-            &format!("aws:amz:{REGION}:s3"),
-        ]);
-        curl.args(["--user", &format!("{ACCESS_KEY}:{SECRET_KEY}")]);
-        curl.args(["--header", "x-amz-content-sha256: UNSIGNED-PAYLOAD"]);
+        sign(curl.args(["--request", method]));
         curl
     }
 
@@ -154,6 +178,12 @@ impl SeaweedFs {
         curl.args(["-fsS", "--noproxy", "*", "--max-time", "60", url]);
         curl
     }
+}
+
+fn sign(curl: &mut Command) {
+    curl.args(["--aws-sigv4", &format!("aws:amz:{REGION}:s3")]);
+    curl.args(["--user", &format!("{ACCESS_KEY}:{SECRET_KEY}")]);
+    curl.args(["--header", "x-amz-content-sha256: UNSIGNED-PAYLOAD"]);
 }
 
 impl Drop for SeaweedFs {
