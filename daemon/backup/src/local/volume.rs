@@ -23,7 +23,7 @@ pub fn sync(dir: &Path) -> io::Result<()> {
 }
 
 /// Starts writing a range to disk, so that little is left for [`sync`]. Best effort.
-pub(crate) fn start_writeback(file: &File, offset: u64, bytes: u64) {
+pub fn start_writeback(file: &File, offset: u64, bytes: u64) {
     // Linux starts the writeback of dirty pages on this advice, and keeps them cached.
     let _ = rustix::fs::fadvise(file, offset, NonZeroU64::new(bytes), Advice::DontNeed);
 }

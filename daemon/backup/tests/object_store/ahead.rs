@@ -59,7 +59,12 @@ pub async fn prefetches_segments_before_recovery_requests_them() {
     assert!(succeeded && output.is_empty(), "{output}");
     // The downloads run concurrently, so the last one may finish first.
     let directory = fixture.path("wal/clusterd-ahead");
-    let is_fetched = |number| directory.join(segment(number).as_str()).exists();
+    let is_fetched = |number| {
+        let prefix = format!("{}.", segment(number).as_str());
+        let files = cluster_host::files::names(&directory).expect("listed");
+        let mut suffixes = files.iter().filter_map(|file| file.strip_prefix(&prefix));
+        suffixes.any(|checksum| u32::from_str_radix(checksum, 16).is_ok())
+    };
     let until = Instant::now() + FAILURE_LIMIT;
     while !(2..=SEGMENTS).all(is_fetched) {
         assert!(Instant::now() < until, "nothing was prefetched");

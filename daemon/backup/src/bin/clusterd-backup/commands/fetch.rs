@@ -113,6 +113,9 @@ async fn fetch_to(flags: &Flags, path: &Path, prefetches: bool) -> Result<bool> 
         .as_ref()
         .is_some_and(|prefetched| prefetched.take(&name, path));
     if !was_prefetched {
+        if let Some(ahead) = &ahead {
+            warn_on_failure(ahead.begin(&flags.archive, &name));
+        }
         // PostgreSQL reads ahead of its target.
         let position = |name: &str| Some(SegmentName::parse(name)?.position);
         let last = flags.until.as_deref().and_then(position);
@@ -129,12 +132,16 @@ async fn fetch_to(flags: &Flags, path: &Path, prefetches: bool) -> Result<bool> 
         }
     }
     if let Some(ahead) = ahead {
-        // Without prefetching, recovery is slower but still correct.
-        if let Err(error) = ahead.advance(&flags.archive, &name, path) {
-            eprintln!("clusterd-backup: could not prefetch WAL: {error:#}");
-        }
+        warn_on_failure(ahead.advance(&flags.archive, &name, path));
     }
     Ok(true)
+}
+
+/// Without prefetching, recovery is slower but still correct.
+fn warn_on_failure(prefetching: Result<()>) {
+    if let Err(error) = prefetching {
+        eprintln!("clusterd-backup: could not prefetch WAL: {error:#}");
+    }
 }
 
 /// Never fails, because an error would stop the standby.
