@@ -48,8 +48,10 @@ struct Flags {
     command: Command,
 }
 
-#[derive(Subcommand)]
-enum Command {
+/// The commands that PostgreSQL runs for each WAL file.
+#[derive(Parser)]
+#[command(name = "clusterd-backup")]
+enum PerFile {
     /// Archive a WAL file through the local clusterd (PostgreSQL's archive_command).
     Push {
         /// Connect to the daemon's socket at this path.
@@ -64,6 +66,12 @@ enum Command {
     },
     /// Fetch a WAL file from the archive (PostgreSQL's restore_command).
     Fetch(commands::fetch::Flags),
+}
+
+#[derive(Subcommand)]
+enum Command {
+    #[command(flatten)]
+    PerFile(PerFile),
     /// Run the operator's archive_command or restore_command.
     #[command(hide = true, subcommand)]
     External(commands::external::External),
@@ -318,12 +326,11 @@ fn main() -> ExitCode {
     }
     clusterd_guard::sys::share_one_arena();
     clusterd_guard::privileges::drop_priority();
-    let flags = Flags::parse();
-    let result = match flags.command {
-        Command::Push { socket, name, .. } => {
+    let result = match parse_command() {
+        Command::PerFile(PerFile::Push { socket, name, .. }) => {
             commands::push::run(&socket, &name).map(|()| ExitCode::SUCCESS)
         }
-        Command::Fetch(flags) => match run(commands::fetch::fetch(&flags)) {
+        Command::PerFile(PerFile::Fetch(flags)) => match run(commands::fetch::fetch(&flags)) {
             Ok(true) => Ok(ExitCode::SUCCESS),
             Ok(false) => Ok(ExitCode::FAILURE),
             Err(error) => {
@@ -391,6 +398,16 @@ fn main() -> ExitCode {
         eprintln!("clusterd-backup: {error:#}");
         ExitCode::FAILURE
     })
+}
+
+/// Defining all commands takes a quarter of the time of a `push` process.
+fn parse_command() -> Command {
+    let name = std::env::args_os().nth(1).unwrap_or_default();
+    if name.to_str().is_some_and(PerFile::has_subcommand) {
+        Command::PerFile(PerFile::parse())
+    } else {
+        Flags::parse().command
+    }
 }
 
 fn escaped(text: std::fmt::Arguments<'_>) -> String {
