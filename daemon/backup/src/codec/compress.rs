@@ -5,9 +5,10 @@
 //!
 //! Random text, keys and already compressed data gain little from the default level. For large
 //! files, a frame is periodically compressed at two levels, and the following frames use the one
-//! that pays off.
+//! that pays off, also in the next files of the same kind.
 
 use std::io::{self, Read, Write};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 
 use zstd::bulk::Compressor;
 
@@ -26,6 +27,27 @@ const SAMPLE_INTERVAL: u32 = 16;
 /// At this size, frame boundaries cost less than 0.1% of compression, and memory use is low.
 const FRAME: usize = 4 << 20;
 
+/// The level that pays off for a series of similar files.
+pub(crate) struct LevelChoice {
+    full_frames: AtomicU32,
+    is_fast: AtomicBool,
+}
+
+impl LevelChoice {
+    pub const fn new() -> LevelChoice {
+        LevelChoice {
+            full_frames: AtomicU32::new(0),
+            is_fast: AtomicBool::new(false),
+        }
+    }
+
+    /// Counts a full frame.
+    fn is_sample_due(&self) -> bool {
+        let frames = self.full_frames.fetch_add(1, Relaxed);
+        frames.is_multiple_of(SAMPLE_INTERVAL)
+    }
+}
+
 /// A writer that compresses its input.
 pub(crate) struct FrameWriter<W> {
     to: W,
@@ -33,9 +55,9 @@ pub(crate) struct FrameWriter<W> {
     frame: Vec<u8>,
     frame_bytes: usize,
     compressed: Vec<u8>,
-    /// Whether the level adapts to the content.
-    is_adaptive: bool,
-    frames: u32,
+    /// Set if the level adapts to the content.
+    choice: Option<&'static LevelChoice>,
+    has_frames: bool,
 }
 
 impl<W: Write> FrameWriter<W> {
@@ -46,17 +68,17 @@ impl<W: Write> FrameWriter<W> {
             frame: Vec::new(),
             frame_bytes: FRAME,
             compressed: Vec::new(),
-            is_adaptive: false,
-            frames: 0,
+            choice: None,
+            has_frames: false,
         })
     }
 
     /// Adapts the level to the content. Meant for large inputs whose neighboring frames are
     /// similar.
-    pub fn adaptive(to: W) -> io::Result<FrameWriter<W>> {
+    pub fn adaptive(to: W, choice: &'static LevelChoice) -> io::Result<FrameWriter<W>> {
         let frames = FrameWriter::begin(to)?;
         Ok(FrameWriter {
-            is_adaptive: true,
+            choice: Some(choice),
             ..frames
         })
     }
@@ -73,39 +95,39 @@ impl<W: Write> FrameWriter<W> {
     /// Writes the last frame. The output is incomplete without this call.
     pub fn finish(mut self) -> io::Result<W> {
         // Empty input becomes one empty frame.
-        if !self.frame.is_empty() || self.frames == 0 {
+        if !self.frame.is_empty() || !self.has_frames {
             self.end_frame()?;
         }
         Ok(self.to)
     }
 
     fn end_frame(&mut self) -> io::Result<()> {
-        let is_sample = self.is_adaptive && self.frames.is_multiple_of(SAMPLE_INTERVAL);
-        self.frames += 1;
-        if is_sample && self.frame.len() == self.frame_bytes {
-            self.choose_level()?
-        } else {
-            self.compress()?
+        self.has_frames = true;
+        match self.choice {
+            Some(choice) if self.frame.len() == self.frame_bytes && choice.is_sample_due() => {
+                choice.is_fast.store(self.compress_at_both()?, Relaxed);
+            }
+            Some(choice) if choice.is_fast.load(Relaxed) => self.compress(FAST)?,
+            Some(_) | None => self.compress(LEVEL)?,
         }
         self.frame.clear();
         self.to.write_all(&self.compressed)
     }
 
-    /// Compresses at both levels and keeps the level that pays off.
-    fn choose_level(&mut self) -> io::Result<()> {
-        self.compressor.set_compression_level(FAST)?;
-        self.compress()?;
+    /// Keeps the result of the level that pays off, and returns whether that is the fast one.
+    fn compress_at_both(&mut self) -> io::Result<bool> {
+        self.compress(FAST)?;
         let fast = std::mem::take(&mut self.compressed);
-        self.compressor.set_compression_level(LEVEL)?;
-        self.compress()?;
-        if self.compressed.len() * 100 > fast.len() * (100 - MIN_GAIN_PERCENT) {
-            self.compressor.set_compression_level(FAST)?;
+        self.compress(LEVEL)?;
+        let is_fast = self.compressed.len() * 100 > fast.len() * (100 - MIN_GAIN_PERCENT);
+        if is_fast {
             self.compressed = fast;
         }
-        Ok(())
+        Ok(is_fast)
     }
 
-    fn compress(&mut self) -> io::Result<()> {
+    fn compress(&mut self, level: i32) -> io::Result<()> {
+        self.compressor.set_compression_level(level)?;
         self.compressed.clear();
         let bound = zstd::zstd_safe::compress_bound(self.frame.len());
         self.compressed.reserve(bound);
@@ -186,13 +208,20 @@ mod tests {
             .map(|_| b"0123456789abcdef"[random() % 16])
             .collect();
         for (content, is_fast) in [(text, false), (digits, true)] {
-            let mut frames = FrameWriter::adaptive(Vec::new()).expect("begun");
-            frames.write_all(&content).expect("written");
-            let chosen = frames.finish().expect("finished");
+            let choice: &LevelChoice = Box::leak(Box::new(LevelChoice::new()));
+            let pack = |content: &[u8]| {
+                let mut frames = FrameWriter::adaptive(Vec::new(), choice).expect("begun");
+                frames.write_all(content).expect("written");
+                frames.finish().expect("finished")
+            };
+            let chosen = pack(&content);
             assert!(read(&chosen) == content);
             let usual = compress(&content).expect("compressed");
             assert_eq!(chosen != usual, is_fast);
             assert!(chosen.len() * 100 <= usual.len() * (100 + MIN_GAIN_PERCENT + 1));
+            // The next file is too short for a comparison, and inherits the level.
+            let next = &content[..FRAME / 2];
+            assert_eq!(pack(next) != compress(next).expect("compressed"), is_fast);
         }
     }
 }

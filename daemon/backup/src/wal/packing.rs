@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::stale_pages::WithoutStalePages;
-use crate::codec::compress::FrameWriter;
+use crate::codec::compress::{FrameWriter, LevelChoice};
 use crate::codec::encrypt::EncryptingWriter;
 use crate::format::digest::HashingReader;
 use crate::{Error, Recipient, Repository};
@@ -25,6 +25,8 @@ const WORKSPACE: usize = 3 * FRAME;
 
 static MEMORY: Semaphore = Semaphore::const_new(BUDGET);
 static PREVIOUS_BYTES: AtomicUsize = AtomicUsize::new(4 << 20);
+/// A segment has too few frames to repay a comparison of its own.
+static LEVEL: LevelChoice = LevelChoice::new();
 
 /// The content of an object, and its share of the budget.
 pub(super) struct Packed {
@@ -87,7 +89,8 @@ pub(super) async fn pack(
 fn pack_into(to: Packed, path: &Path, key: Option<&Recipient>) -> io::Result<(Packed, String)> {
     let file = BufReader::with_capacity(64 << 10, File::open(path)?);
     let mut content = HashingReader::new(WithoutStalePages::new(file)?);
-    let mut frames = FrameWriter::adaptive(EncryptingWriter::begin(to, key)?)?.with_frame(FRAME);
+    let to = EncryptingWriter::begin(to, key)?;
+    let mut frames = FrameWriter::adaptive(to, &LEVEL)?.with_frame(FRAME);
     io::copy(&mut content, &mut frames)?;
     let mut packed = frames.finish()?.finish()?;
     PREVIOUS_BYTES.store(packed.content.len(), Ordering::Relaxed);
