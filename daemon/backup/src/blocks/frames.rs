@@ -4,7 +4,8 @@ use std::io::{self, Read, Write};
 
 use age::x25519::Identity;
 use zstd::bulk::{Compressor, Decompressor};
-use zstd::zstd_safe::{CParameter, compress_bound};
+use zstd::zstd_safe::CParameter::{self, CompressionLevel, HashLog, MinMatch};
+use zstd::zstd_safe::compress_bound;
 
 use crate::Recipient;
 use crate::codec::compress::{LEVEL, MIN_GAIN_PERCENT};
@@ -12,12 +13,13 @@ use crate::codec::encrypt::{self, EncryptingWriter};
 use crate::format::digest;
 use crate::format::packed::{Location, MAX_FRAME};
 
-/// Zstd levels, with the shortest match that each seeks in large inputs. For an input as small as a
-/// frame, zstd would choose a slower search.
-const USUAL: (i32, u32) = (LEVEL, 5);
-/// Random text, keys and compressed data gain little from the usual level, which is several times
-/// slower on them.
-const FAST: (i32, u32) = (1, 7);
+/// For an input as small as a frame, zstd would seek shorter matches, which is slower. A `HashLog` of
+/// 0 is the level's own.
+const USUAL: [CParameter; 3] = [CompressionLevel(LEVEL), MinMatch(5), HashLog(0)];
+/// Most tables, and random or compressed data, gain little from the usual level, which is much
+/// slower. With a longer shortest match, B-tree pages would need it. The hash table fits the CPU's
+/// first-level cache.
+const FAST: [CParameter; 3] = [CompressionLevel(1), MinMatch(6), HashLog(13)];
 
 /// Both levels are compared once in this many frames.
 const SAMPLE_INTERVAL: u64 = 32;
@@ -60,15 +62,10 @@ impl Encoder {
         })
     }
 
-    fn compress(
-        &mut self,
-        content: &[u8],
-        (level, shortest_match): (i32, u32),
-    ) -> io::Result<usize> {
-        self.compressor
-            .set_parameter(CParameter::CompressionLevel(level))?;
-        self.compressor
-            .set_parameter(CParameter::MinMatch(shortest_match))?;
+    fn compress(&mut self, content: &[u8], parameters: [CParameter; 3]) -> io::Result<usize> {
+        for parameter in parameters {
+            self.compressor.set_parameter(parameter)?;
+        }
         self.compressed.clear();
         self.compressed.reserve(compress_bound(MAX_FRAME));
         self.compressor
