@@ -252,11 +252,14 @@ async fn inspect(repository: &Repository, database: u64, id: String) -> Result<F
         // pgBackRest lists only the backups that it considers complete.
         Ok(manifest) if repository.stanza().is_some() => folder.manifest = Some(manifest),
         Ok(manifest) => {
-            match check_objects(repository, &manifest).await? {
+            let (checked, cold) = tokio::join!(
+                Box::pin(check_objects(repository, &manifest)),
+                Box::pin(cold_object(repository, &manifest)),
+            );
+            match checked? {
                 Ok(leftovers) => {
                     folder.leftovers = leftovers;
-                    folder.fault = cold_object(repository, &manifest)
-                        .await?
+                    folder.fault = cold?
                         .map(|object| Condition::Unknown(format!("{object} is in cold storage")));
                 }
                 // A concurrent prune deletes the manifest first.

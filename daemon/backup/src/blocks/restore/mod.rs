@@ -115,16 +115,16 @@ pub(crate) async fn rehearse(
         meter: meter.clone(),
     });
     let workers = Workers::new(repository.jobs());
-    let fetched = write_blocks(repository, backup, merge, &writer, &workers).await;
-    workers.close().await;
-    fetched?;
     let name = backup.piece_object(OWN_WAL, None);
-    read_file(repository, backup, backup.file(OWN_WAL)?, move |content| {
-        io::copy(content, &mut io::sink())
-            .map(drop)
-            .map_err(|error| corrupt(&name, error))
-    })
-    .await
+    let wal = read_file(repository, backup, backup.file(OWN_WAL)?, move |content| {
+        io::copy(content, &mut io::sink()).map_err(|error| corrupt(&name, error))
+    });
+    let (fetched, wal) = tokio::join!(
+        write_blocks(repository, backup, merge, &writer, &workers),
+        Box::pin(wal),
+    );
+    workers.close().await;
+    fetched.and(wal).map(drop)
 }
 
 async fn restore_layers(

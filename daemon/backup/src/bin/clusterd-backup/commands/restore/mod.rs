@@ -30,7 +30,7 @@ pub async fn run(flags: &Flags) -> Result<()> {
         "--into {} must be an absolute path",
         flags.into.display()
     );
-    let repository = flags.repository.open(&flags.unlock).await?;
+    let repository = flags.repository.open_unchecked(&flags.unlock)?;
     let content = flags.content()?;
     let (mut target, mut damaged) = (crate::target(&flags.target)?, Vec::new());
     if let Content::Unfinished(state) = &content {
@@ -50,7 +50,12 @@ pub async fn run(flags: &Flags) -> Result<()> {
             }
         }
     }
-    let mut plan = flags.plan(&repository, target, damaged).await?;
+    let (present, planned) = tokio::join!(
+        Box::pin(identity::require_present(&repository)),
+        Box::pin(flags.plan(&repository, target, damaged)),
+    );
+    present?;
+    let mut plan = planned?;
     let backup = &plan.route.backup;
     if let Some(found) = content.system().filter(|found| *found != backup.database) {
         bail!(
@@ -68,14 +73,21 @@ pub async fn run(flags: &Flags) -> Result<()> {
         recovery::require_startable(bin_dir, backup.major, &flags.into).await?;
     }
     if let Content::Data(_) = content {
-        while let Err(error) = check_backup(&repository, &plan).await {
+        loop {
+            let meter = Meter::default();
+            let scanning = Box::pin(plan.route.scan(&repository, limit, None, &meter));
+            let (backup, wal) = tokio::join!(
+                Box::pin(check_backup(&repository, &plan)),
+                crate::with_progress("Checking WAL", &meter, scanning),
+            );
+            let Err(error) = backup else {
+                wal?;
+                break;
+            };
             let next = fall_back(flags, &repository, &plan, error).await;
             plan = next.with_context(|| format!("{} is unchanged", flags.into.display()))?;
             limit = end_of_replay(flags, &repository, &plan).await?;
         }
-        let meter = Meter::default();
-        let checking = Box::pin(plan.route.scan(&repository, limit, None, &meter));
-        crate::with_progress("Checking WAL", &meter, checking).await?;
         confirm_replacement(flags, &plan)?;
     }
     if flags.dry_run {

@@ -11,6 +11,7 @@ use cluster_backup::{Repository, wal};
 use cluster_core::Lsn;
 use cluster_host::files::{self, if_exists};
 use cluster_host::wal::{history_timeline, segment_of};
+use futures_util::future::try_join_all;
 use jiff::Timestamp;
 
 /// In the data directory. It has one subdirectory for each restore.
@@ -24,6 +25,7 @@ pub async fn find(repository: &Repository, database: u64, data: &Path) -> Result
         Some(_) | None => return Ok(found),
     }
     let names = files::names(&directory)?;
+    let mut done = Vec::new();
     for name in &names {
         let (Some(segment), Ok(stored)) = (segment_of(name), WalName::parse(name)) else {
             continue;
@@ -43,9 +45,17 @@ pub async fn find(repository: &Repository, database: u64, data: &Path) -> Result
         let is_done = directory
             .join(format!("archive_status/{name}.done"))
             .try_exists()?;
-        if !is_done || wal::find(repository, database, &stored).await?.is_none() {
+        if is_done {
+            done.push(stored);
+        } else {
             found.push(name.clone());
         }
+    }
+    for batch in done.chunks(repository.requests()) {
+        let lookups = batch.iter().map(|it| wal::find(repository, database, it));
+        let objects = batch.iter().zip(try_join_all(lookups).await?);
+        let missing = objects.filter(|(_, object)| object.is_none());
+        found.extend(missing.map(|(name, _)| name.as_str().to_owned()));
     }
     if !found.is_empty() {
         found.extend(
