@@ -9,7 +9,9 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::exit::{CliError, ExitKind};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The pause after a failure, and the longest one between polls.
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+const SHORTEST_PAUSE: Duration = Duration::from_millis(20);
 /// The time for the first poll, even if the deadline has passed.
 const FIRST_POLL: Duration = Duration::from_secs(1);
 /// A longer timeout could overflow the clock.
@@ -42,11 +44,25 @@ impl Deadline {
         self.0.saturating_duration_since(Instant::now())
     }
 
-    /// Sleeps until the next poll, and returns whether there is time for it.
+    /// Sleeps after a failed attempt, and returns whether there is time for another.
     pub async fn pause(self) -> bool {
-        sleep(POLL_INTERVAL.min(self.remaining())).await;
+        self.sleep(RETRY_INTERVAL).await
+    }
+
+    /// Sleeps until the next poll of a wait that `began` then, and returns whether there is time for it.
+    pub async fn next_poll(self, began: Instant) -> bool {
+        self.sleep(poll_interval(began.elapsed())).await
+    }
+
+    async fn sleep(self, time: Duration) -> bool {
+        sleep(time.min(self.remaining())).await;
         !self.remaining().is_zero()
     }
+}
+
+/// Grows with the wait, so that polling prolongs a short one little and a long one costs little.
+pub fn poll_interval(waited: Duration) -> Duration {
+    (waited / 5).clamp(SHORTEST_PAUSE, RETRY_INTERVAL)
 }
 
 /// Polls until the operation is done. `unfinished` words the timeout from the last progress.
@@ -58,7 +74,8 @@ pub async fn follow<T>(
     mut poll: impl AsyncFnMut() -> Result<Progress<T>, CliError>,
     unfinished: impl FnOnce(&str) -> String,
 ) -> Result<T, CliError> {
-    let limit = deadline.0.max(Instant::now() + FIRST_POLL);
+    let began = Instant::now();
+    let limit = deadline.0.max(began + FIRST_POLL);
     let mut last = "no progress was reported".to_owned();
     let mut failure = None;
     while let Ok(result) = timeout_at(limit, Box::pin(poll())).await {
@@ -78,7 +95,11 @@ pub async fn follow<T>(
                 ExitKind::Unexpected | ExitKind::Failed | ExitKind::NotReady => return Err(error),
             },
         }
-        if !deadline.pause().await {
+        let has_time = match failure {
+            Some(_) => deadline.pause().await,
+            None => deadline.next_poll(began).await,
+        };
+        if !has_time {
             break;
         }
     }
@@ -114,7 +135,7 @@ pub async fn resend<T>(
         if !is_transient || first_failure.get_or_insert_with(Instant::now).elapsed() >= limit {
             return Err(CliError::new(kind, error.message));
         }
-        sleep(POLL_INTERVAL).await;
+        sleep(RETRY_INTERVAL).await;
     }
 }
 
@@ -149,6 +170,21 @@ mod tests {
                 .err();
             assert!(error.iter().all(|error| error.message.contains("cause")));
             assert_eq!(error.map(|error| error.kind), expected, "{failures:?}");
+        }
+    }
+
+    #[test]
+    fn a_wait_ends_soon_after_its_condition_holds_and_a_long_one_polls_rarely() {
+        for (needed_ms, latest_ms, most_polls) in
+            [(5, 20, 1), (510, 612, 15), (60_010, 60_260, 260)]
+        {
+            let (mut waited, mut polls) = (Duration::ZERO, 0);
+            while waited.as_millis() < needed_ms {
+                waited += poll_interval(waited);
+                polls += 1;
+            }
+            assert!(waited.as_millis() <= latest_ms, "{waited:?}");
+            assert!(polls <= most_polls, "{polls} polls in {waited:?}");
         }
     }
 

@@ -35,6 +35,7 @@ use cluster_pooler::services::{SOCKET_UNIT, has_systemd};
 use cluster_proto::v1;
 use clusterd_guard::links;
 use clusterd_guard::privileges::Account;
+use tokio::time::Instant;
 use toml::{Table, Value};
 
 use self::args::HostArgs;
@@ -57,8 +58,8 @@ pub const GRPC_PORT: u16 = 8009;
 pub const CONFIG_DIR: &str = "/etc/clusterd";
 
 const LOCK: &str = "/run/clusterctl-install.lock";
-/// After this many polls, the operator should see why the daemon is not ready.
-const SLOW_POLLS: u32 = 60;
+/// After this time, the operator should see why the daemon is not ready.
+const SLOW_START: Duration = Duration::from_secs(15);
 /// A daemon that systemd has restarted this often during a wait will not recover.
 const MAX_RESTARTS: u64 = 10;
 const AFTER_ROLLBACK: &str = "That server runs outside its own service and does not start at boot. \
@@ -222,13 +223,20 @@ impl Host {
         } else {
             &[systemd::GUARD, systemd::DAEMON]
         };
+        let mut pending = Vec::new();
         for &unit in units {
             if !systemd::is_enabled(unit)? || !systemd::is_active(unit)? {
-                self.step(&format!("enable and start {unit}"), || {
-                    let started = systemd::systemctl(&["enable", "--now", unit]);
-                    started.map(drop).map_err(with_journal)
-                })?;
+                pending.push(unit);
             }
+        }
+        for unit in &pending {
+            // A reload of systemd takes a second on a busy host, and the last one serves both units.
+            let mut arguments = vec!["enable", "--now", unit];
+            arguments.extend((pending.last() != Some(unit)).then_some("--no-reload"));
+            self.step(&format!("enable and start {unit}"), || {
+                let started = systemd::systemctl(&arguments);
+                started.map(drop).map_err(with_journal)
+            })?;
         }
         // A daemon that was started before this unit existed has not pulled it in.
         if !existing.is_witness && !systemd::is_active(SOCKET_UNIT)? && !self.dry_run {
@@ -276,7 +284,7 @@ impl Host {
         let existing = Existing::read()?;
         let config = existing.ok_or_else(|| refused("clusterd.toml has been removed"))?;
         let config = config.config;
-        let mut waiting = self.waiting()?;
+        let (mut waiting, mut has_shown_log) = (self.waiting()?, false);
         let published = loop {
             // After a rollback the daemon stays idle, so nothing else would end this wait.
             if let Some(cause) = files::read(&config.rollback_note())? {
@@ -292,7 +300,8 @@ impl Host {
                 }
                 Some(_) | None => waiting.pause("the cluster's CA certificate").await?,
             }
-            if waiting.polls == SLOW_POLLS {
+            if !has_shown_log && waiting.began.elapsed() >= SLOW_START {
+                has_shown_log = true;
                 eprintln!(
                     "Still waiting. clusterd has logged:\n{}",
                     systemd::journal()
@@ -352,7 +361,7 @@ impl Host {
             let awaited = match Box::pin(best_member(client)).await {
                 Ok((_, status)) => match unmet(&status) {
                     Some(awaited) => {
-                        failures.update(&status, member, tokio::time::Instant::now())?;
+                        failures.update(&status, member, Instant::now())?;
                         awaited
                     }
                     None => return Ok(status),
@@ -371,6 +380,7 @@ impl Host {
         let deadline = || Deadline::after(self.timeout);
         Ok(Waiting {
             deadline: *self.deadline.get_or_init(deadline),
+            began: Instant::now(),
             restarts: restarts()?,
             polls: 0,
         })
@@ -401,6 +411,7 @@ impl Host {
 /// A bounded wait for the local daemon.
 pub struct Waiting {
     deadline: Deadline,
+    began: Instant,
     restarts: u64,
     polls: u32,
 }
@@ -413,7 +424,7 @@ impl Waiting {
             let text = "clusterd keeps exiting; correct the cause and repeat this command";
             return Err(with_journal(CliError::new(ExitKind::Failed, text)));
         }
-        if !self.deadline.pause().await {
+        if !self.deadline.next_poll(self.began).await {
             let text = format!(
                 "still waiting for {awaited}; the services keep running, so repeat this command \
                  to continue"

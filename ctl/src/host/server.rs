@@ -242,7 +242,7 @@ impl Server {
             files::write(&debian.config_dir.join("start.conf"), text, 0o644)?;
         }
         if let Some(unit) = self.unit()? {
-            systemd::systemctl(&["disable", "--quiet", "--", &unit])?;
+            systemd::systemctl(&["disable", "--no-reload", "--quiet", "--", &unit])?;
         }
         systemd::systemctl(&["daemon-reload"]).map(drop)
     }

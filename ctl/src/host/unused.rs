@@ -135,7 +135,7 @@ pub fn clusters(postgres: Option<&PostgresTable>) -> Result<Vec<Server>, CliErro
 }
 
 /// Retires the unused clusters, and a package's service that would start a second server in the
-/// member's data directory once that is filled.
+/// member's data directory once that is filled. [`Host::install_services`] then reloads systemd.
 pub fn make_room(host: &Host, postgres: Option<&PostgresTable>) -> Result<(), CliError> {
     for server in clusters(postgres)? {
         let path = server.data_dir.display();
@@ -166,7 +166,7 @@ fn retire(server: &Server) -> Result<(), CliError> {
     if let Some(debian) = &server.debian {
         files::move_aside(&debian.config_dir.join("postgresql.conf"))?;
     }
-    systemd::systemctl(&["daemon-reload"]).map(drop)
+    Ok(())
 }
 
 #[cfg(test)]

@@ -335,7 +335,7 @@ pub(super) fn detach(global: &Global, args: &Detach) -> Result<(), CliError> {
             "PgBouncer stops, and applications that use it cannot connect",
         )?;
         if unit.exists() {
-            systemctl(&["disable", "--now", ATTACH])?;
+            systemctl(&["disable", "--now", "--no-reload", ATTACH])?;
             files::remove(&unit)?;
             systemctl(&["daemon-reload"])?;
         }

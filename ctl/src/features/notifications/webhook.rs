@@ -8,6 +8,7 @@ use cluster_core::features::backups::state::job::JobKind;
 use cluster_core::features::notifications::state::{Service, Severity, Webhook};
 use cluster_proto::v1::{self, secrets_client::SecretsClient};
 use serde_json::json;
+use tokio::time::Instant;
 
 use super::args::{AddWebhook, RemoveWebhook, TestWebhook, WebhookCommand};
 use crate::client::follow::Deadline;
@@ -157,10 +158,10 @@ async fn add(context: &Context, args: &AddWebhook) -> Result<(), CliError> {
         store(member, &message).await?;
     }
     let mut reply = assign(context, name, Some(&hook), &args.change, false).await?;
-    let deadline = Deadline::after(APPLY_LIMIT);
+    let (deadline, began) = (Deadline::after(APPLY_LIMIT), Instant::now());
     for member in &members {
         while let Err(error) = send_test(member, name, Some(reply.revision)).await {
-            if !deadline.pause().await {
+            if !deadline.next_poll(began).await {
                 let text = format!(
                     "the webhook was added, but is not confirmed by {}",
                     error.message

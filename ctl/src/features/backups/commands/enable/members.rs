@@ -5,12 +5,15 @@ use std::time::Duration;
 use cluster_proto::v1::{self, repository_client::RepositoryClient};
 use tonic::{Response, Status};
 
+use crate::client::follow::poll_interval;
 use crate::context::Context;
 use crate::exit::{CliError, ExitKind};
 
 /// Longer than an object store's retries.
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(120);
-pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The limits of the pause between two calls that the audit log records.
+const MIN_AUDITED_PAUSE: Duration = Duration::from_millis(250);
+const MAX_AUDITED_PAUSE: Duration = Duration::from_secs(2);
 
 /// The database members, starting with the one that archives.
 pub(super) fn databases(status: &v1::Status) -> Vec<&v1::MemberStatus> {
@@ -75,8 +78,6 @@ pub(super) async fn await_confirmation(
     timeout: Duration,
 ) -> Result<Option<String>, CliError> {
     let began = tokio::time::Instant::now();
-    // Every call but a dry run is recorded in the audit log.
-    let interval = POLL_INTERVAL * if message.dry_run { 1 } else { 4 };
     loop {
         let obstacle = match confirm(context, member, message.clone()).await {
             Ok(reply) if reply.obstacle.is_none() => return Ok(reply.segment),
@@ -86,7 +87,11 @@ pub(super) async fn await_confirmation(
         if began.elapsed() >= timeout {
             return Err(CliError::new(ExitKind::TimedOut, obstacle));
         }
-        tokio::time::sleep(interval).await;
+        let pause = match message.dry_run {
+            true => poll_interval(began.elapsed()),
+            false => began.elapsed().clamp(MIN_AUDITED_PAUSE, MAX_AUDITED_PAUSE),
+        };
+        tokio::time::sleep(pause).await;
     }
 }
 

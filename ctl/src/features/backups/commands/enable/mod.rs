@@ -12,6 +12,7 @@ use cluster_proto::v1;
 use tokio::time::Instant;
 
 use crate::client::Admin;
+use crate::client::follow::poll_interval;
 use crate::context::Context;
 use crate::exit::{CliError, ExitKind};
 use crate::features::backups::args::{CreateBackup, EnableBackups, Rollout};
@@ -20,7 +21,7 @@ use crate::features::settings;
 use crate::features::settings::commands::consent;
 use crate::output::confirm;
 use crate::request::requester;
-use members::{Access, POLL_INTERVAL};
+use members::Access;
 
 type Rows = Vec<(String, String)>;
 
@@ -213,7 +214,7 @@ async fn current_setup(
             if is_settled || began.elapsed() > START_LIMIT {
                 break running?;
             }
-            tokio::time::sleep(POLL_INTERVAL).await;
+            tokio::time::sleep(poll_interval(began.elapsed())).await;
         };
         setup = setup.or(&running);
     }
@@ -319,7 +320,7 @@ async fn archive_segment(
             )
             .await;
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        tokio::time::sleep(poll_interval(began.elapsed())).await;
     }
     Err(CliError::new(
         ExitKind::TimedOut,
@@ -340,7 +341,7 @@ async fn first_backup(context: &Context, rollout: &Rollout) -> Result<String, Cl
         if !is_running && (!is_due || began.elapsed() > START_LIMIT) {
             break status;
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        tokio::time::sleep(poll_interval(began.elapsed())).await;
     };
     let settings = settings::commands::settings(context).await?;
     let unchanged = settings.revisions.iter().rev().take_while(|revision| {
