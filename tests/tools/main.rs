@@ -2,6 +2,7 @@
 
 mod applications;
 mod backups;
+mod calls;
 mod failover;
 mod health;
 mod restores;
@@ -21,6 +22,7 @@ use clap::Parser;
 enum Tool {
     BenchApplications(applications::Arguments),
     BenchBackup(backups::Arguments),
+    BenchCalls(calls::Arguments),
     BenchFailover(failover::Arguments),
     BenchRoles(roles::Arguments),
     BenchThroughput(throughput::Arguments),
@@ -35,6 +37,7 @@ fn main() -> Result<ExitCode> {
     match Tool::parse() {
         Tool::BenchApplications(arguments) => applications::run(&arguments)?,
         Tool::BenchBackup(arguments) => backups::run(arguments)?,
+        Tool::BenchCalls(arguments) => calls::run(&arguments)?,
         Tool::BenchFailover(arguments) => failover::run(arguments)?,
         Tool::BenchRoles(arguments) => roles::run(arguments)?,
         Tool::BenchThroughput(arguments) => throughput::run(arguments)?,

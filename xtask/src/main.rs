@@ -193,6 +193,12 @@ enum Bench {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<String>,
     },
+    /// Time every command, HTTP route and kind of restore, at a usual size and at ten times that.
+    Calls {
+        /// Pass arguments to the benchmark, such as `--only "backup list" --rounds 3`.
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        arguments: Vec<String>,
+    },
     /// Compare the write outage of a major upgrade with a bare `pg_upgrade --link`.
     Upgrade {
         /// Pass arguments to the benchmark, such as `--size 512 --rounds 1` (size in megabytes).
@@ -243,6 +249,9 @@ fn main() -> ExitCode {
         Command::Bench {
             what: Bench::Backup { arguments },
         } => tools::benchmark("bench-backup", &arguments),
+        Command::Bench {
+            what: Bench::Calls { arguments },
+        } => tools::benchmark("bench-calls", &arguments),
         Command::Bench {
             what: Bench::Throughput { arguments },
         } => tools::benchmark("bench-throughput", &arguments),

@@ -126,6 +126,7 @@ fn needs(tool: &str, arguments: &[impl AsRef<str>]) -> Vec<Need> {
         "bench-backup" => needs.extend([Need::Pgbackrest, Need::SeaweedFs]),
         "bench-upgrade" => needs.extend([Need::Major(17), Need::Major(18)]),
         "bench-applications" => needs.extend([Need::Packaging, Need::Debian13Image]),
+        "bench-calls" => needs.extend([Need::Packaging, Need::Debian13Image, Need::Major(18)]),
         "health" | "sites" => needs.extend([Need::Packaging, Need::Image]),
         _ => {}
     }
@@ -183,8 +184,11 @@ pub fn build_shipped(tool: &str, arguments: &[impl AsRef<str>]) -> Result<PathBu
 pub fn benchmark(tool: &str, arguments: &[String]) -> Result<()> {
     let folder = build_shipped(tool, arguments)?;
     let mut command = built_tool(&folder, tool);
-    if tool == "bench-applications" {
+    if matches!(tool, "bench-applications" | "bench-calls") {
         command.env(dist::PACKAGE_VARIABLE, dist::package_of(&folder)?);
+    }
+    if tool == "bench-calls" {
+        root::use_memory(&mut command);
     }
     command.args(arguments);
     run(command)
