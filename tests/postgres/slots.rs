@@ -134,7 +134,7 @@ fn member_slot_invalidated_by_the_wal_limit_is_recreated() {
     });
 }
 
-/// The clone lacks the slot's WAL and snapshot. PostgreSQL does not start with an invalid state file.
+/// The clone lacks the slot's WAL, timeline and snapshot. PostgreSQL does not start with an invalid state file.
 #[test]
 fn a_staged_copy_brings_its_wal_and_a_damaged_one_is_discarded() {
     on_every_major(|bin| async move {
@@ -157,8 +157,12 @@ fn a_staged_copy_brings_its_wal_and_a_damaged_one_is_discarded() {
         ] {
             a.run(statement).await?;
         }
-        b.follow_by_clone(&a, 1).await?;
-        let (source, received) = (a.upstream(&b, 1), a.flushed().await?);
+        a.stop().await?;
+        a.start().await?;
+        a.wait_end_of_wal().await?;
+        a.promote(2, 3).await?;
+        b.follow_by_clone(&a, 2).await?;
+        let (source, received) = (a.upstream(&b, 2), a.flushed().await?);
         b.wait_replayed(received).await?;
         let mut inputs = StagingInputs {
             source: &source,
@@ -186,7 +190,9 @@ fn a_staged_copy_brings_its_wal_and_a_damaged_one_is_discarded() {
         b.wait_end_of_wal().await?;
         let copies = b.postgres.slots().list().await?;
         assert!(copies.iter().any(|it| it.name == "cdc" && !it.lacks_wal));
-        let first = "SELECT pg_walfile_name(restart_lsn) FROM pg_replication_slots \
+        let history = |it: &Server| std::fs::read(it.data_dir().join("pg_wal/00000002.history"));
+        assert_eq!(history(&b)?, history(&a)?);
+        let first = "SELECT '00000002' || substr(pg_walfile_name(restart_lsn), 9) FROM pg_replication_slots \
                      WHERE slot_name = 'cdc'";
         let first = b.data_dir().join("pg_wal").join(a.text(first).await?);
         let name = first.file_name().unwrap().to_string_lossy();
@@ -203,7 +209,7 @@ fn a_staged_copy_brings_its_wal_and_a_damaged_one_is_discarded() {
             assert_eq!(copy.lacks_wal, lacks_wal);
         }
         std::fs::rename(path, &first)?;
-        b.promote(2, 3).await?;
+        b.promote(3, 4).await?;
 
         let names = "SELECT string_agg(slot_name, ',') FROM pg_replication_slots";
         assert_eq!(b.text(names).await?, "cdc");

@@ -1,7 +1,7 @@
 //! Reads the slots and files of a primary as the rewind role, which may read any of its files.
 
-use cluster_core::Lsn;
 use cluster_core::base::slot::SlotReport;
+use cluster_core::{Lsn, TimelineId};
 use cluster_host::wal::SegmentName;
 use serde::Deserialize;
 
@@ -123,6 +123,17 @@ impl Remote {
         let mut names: Vec<SegmentName> = listed.lines().filter_map(SegmentName::parse).collect();
         names.sort();
         Ok(names)
+    }
+
+    /// `None` if the source has no such file.
+    pub(super) async fn read_history(
+        &self,
+        source: &Upstream,
+        timeline: TimelineId,
+    ) -> Result<Option<Vec<u8>>, Error> {
+        let file = file_content(&format!("'pg_wal/{}'", timeline.history_file()), 0, CHUNK);
+        let reply = self.ask(source, &format!("SELECT {file}")).await?;
+        Ok(decode(reply.trim()).filter(|content| !content.is_empty()))
     }
 
     /// `None` if the segment has been removed.

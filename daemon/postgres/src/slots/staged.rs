@@ -9,10 +9,10 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use cluster_core::Lsn;
 use cluster_core::base::slot::{SlotReport, name_problem};
 use cluster_core::features::settings::pending::PendingRestart;
 use cluster_core::features::slots::state::pending_name;
+use cluster_core::{Lsn, TimelineId};
 use cluster_host::files;
 use cluster_host::wal::segments_in;
 use serde::{Deserialize, Serialize};
@@ -156,7 +156,7 @@ impl Postgres {
             return Ok(Staging::NoRoom(left));
         }
         let listed = self.remote().segments(inputs.source).await?;
-        let began = Instant::now();
+        let (began, mut timeline) = (Instant::now(), None);
         for start in missing {
             if began.elapsed() > FETCH_TIME {
                 return Ok(Staging::Fetching(left));
@@ -166,6 +166,9 @@ impl Postgres {
             let removed =
                 || Error::source_unreachable(format!("its WAL at {start} has been removed"));
             let name = *name.ok_or_else(removed)?;
+            if timeline.replace(name.timeline) != Some(name.timeline) {
+                self.fetch_histories(name.timeline, inputs.source).await?;
+            }
             let content = self.remote().read_segment(inputs.source, name, size);
             let content = content.await?.ok_or_else(removed)?;
             let (path, owner) = (name.path_in(&directory), self.owner());
@@ -173,6 +176,30 @@ impl Postgres {
             left -= size;
         }
         Ok(Staging::Complete)
+    }
+
+    /// Fetches the history files of this server's ancestors back to `oldest`, which a clone lacks. After a
+    /// promotion it may archive their segments, and an archive is unusable without their history.
+    async fn fetch_histories(&self, oldest: TimelineId, source: &Upstream) -> Result<(), Error> {
+        let wal = self.wal();
+        let Some(&first) = wal.real_timelines()?.first() else {
+            return Ok(());
+        };
+        // Newest first, because a promotion fills any gap with a placeholder.
+        let ancestors = wal.history_of(first)?.into_iter().rev().map(|it| it.parent);
+        for timeline in ancestors.filter(|it| *it >= oldest && *it > TimelineId::FIRST) {
+            let Some(content) = self.remote().read_history(source, timeline).await? else {
+                break;
+            };
+            let (name, wal, owner) = (timeline.history_file(), wal.path(), self.owner());
+            let write = move || {
+                let done = wal.join(format!("archive_status/{name}.done"));
+                durable_file::write(&done, b"", owner)?;
+                durable_file::write(&wal.join(name), &content, owner)
+            };
+            durable_file::blocking(write).await??;
+        }
+        Ok(())
     }
 
     /// Removes the staged copies other than `wanted`, and the WAL that none of the rest needs.
