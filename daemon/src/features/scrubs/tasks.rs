@@ -94,9 +94,12 @@ impl Scrubber {
     }
 
     async fn scrub_when_due(&self) {
-        let mut tick = interval(POLL_INTERVAL);
+        let (mut tick, mut state) = (interval(POLL_INTERVAL), self.tasks.state.clone());
         loop {
-            tick.tick().await;
+            tokio::select! {
+                _ = tick.tick() => {}
+                Ok(()) = state.changed() => {}
+            }
             self.collect_evidence();
             let applied = self.tasks.state.borrow().clone();
             let is_due = self.report.borrow().is_scrub_due(

@@ -22,10 +22,13 @@ const FILES_INTERVAL: Duration = Duration::from_secs(5);
 impl BackgroundTasks {
     /// Keeps member addresses in `pg_hba.conf` current. Otherwise a member that is new or has moved
     /// to another host could not stream from this server, which may be a standby leader.
-    pub(crate) async fn admit_members(self) {
+    pub(crate) async fn admit_members(mut self) {
         let mut tick = interval(CHECK_INTERVAL);
         loop {
-            tick.tick().await;
+            tokio::select! {
+                _ = tick.tick() => {}
+                Ok(()) = self.state.changed() => {}
+            }
             if role(&self.postgres_status.borrow()).is_none() {
                 continue;
             }
