@@ -304,7 +304,6 @@ impl EndpointTasks {
             if (is_holder || had_clients)
                 && let Ok(all) = connections::list().await
             {
-                let all = Vec::from_iter(all.into_iter().map(|(connection, _)| connection));
                 let clients = previous_clients::own(&self.listeners(&endpoint), &all);
                 units.send_modify(|units| units.clients = clients);
             }

@@ -2,12 +2,9 @@
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::time::Duration;
 
 /// The delay starts at 0.2 s or more and doubles, so this many take at least 25 s.
 const MAX_ATTEMPTS: u32 = 7;
-/// No connection becomes unanswered within this time after it had no attempts.
-pub(super) const QUIET_PERIOD: Duration = Duration::from_secs(20);
 /// `ESTABLISHED` and `FIN_WAIT1`: the client may still wait for the server.
 const OPEN_STATES: [&str; 2] = ["01", "04"];
 /// The timer that probes a client whose receive buffer is full.
@@ -17,25 +14,11 @@ const WINDOW_PROBE: &str = "04:";
 pub(super) struct Connection {
     pub server: SocketAddr,
     pub client: SocketAddr,
+    /// The client's host does not answer. That of a client that merely does not read still does.
+    pub is_unanswered: bool,
 }
 
-/// The retransmissions or probes in a row that the client's host has not answered. That of a client
-/// that merely does not read still answers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Attempts(u32);
-
-impl Attempts {
-    pub fn has_begun(self) -> bool {
-        self.0 > 0
-    }
-
-    pub fn is_unanswered(self) -> bool {
-        self.0 >= MAX_ATTEMPTS
-    }
-}
-
-/// The kernel walks its whole hash table for this, whose size grows with the host's memory.
-pub(super) async fn list() -> io::Result<Vec<(Connection, Attempts)>> {
+pub(super) async fn list() -> io::Result<Vec<Connection>> {
     let read = || {
         let mut text = std::fs::read_to_string("/proc/self/net/tcp")?;
         // The file is missing if IPv6 is disabled.
@@ -47,7 +30,7 @@ pub(super) async fn list() -> io::Result<Vec<(Connection, Attempts)>> {
     tokio::task::spawn_blocking(read).await?
 }
 
-fn parse(line: &str) -> Option<(Connection, Attempts)> {
+fn parse(line: &str) -> Option<Connection> {
     let [
         _,
         server,
@@ -67,13 +50,11 @@ fn parse(line: &str) -> Option<(Connection, Attempts)> {
         true => probes.parse(),
         false => u32::from_str_radix(retransmissions, 16),
     };
-    let connection = Connection {
+    OPEN_STATES.contains(&state).then_some(Connection {
         server: address(server)?,
         client: address(client)?,
-    };
-    OPEN_STATES
-        .contains(&state)
-        .then_some((connection, Attempts(attempts.ok()?)))
+        is_unanswered: attempts.ok()? >= MAX_ATTEMPTS,
+    })
 }
 
 /// The kernel prints an address as 32-bit words in the host's byte order.
@@ -109,12 +90,12 @@ mod tests {
             let line = format!(
                 "3: 0100000A:1538 000000FD000000000000000002000000:C000 01 0:0 {counters} 77"
             );
-            let (found, attempts) = parse(&line).expect("a connection");
+            let found = parse(&line).expect("a connection");
             assert_eq!(
                 format!("{} {}", found.server, found.client),
                 "10.0.0.1:5432 [fd00::2]:49152"
             );
-            assert_eq!(attempts.is_unanswered(), expected, "{counters}");
+            assert_eq!(found.is_unanswered, expected, "{counters}");
         }
     }
 }

@@ -4,36 +4,26 @@
 //! `tcp_user_timeout` would shorten that, but also ends the session of a client that reads slowly.
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_pooler::console::Console;
 use cluster_pooler::services::DIRECTORY;
-use tokio::time::Instant;
 
 use super::EndpointTasks;
 use super::addresses::held;
-use super::connections::{self, Connection, QUIET_PERIOD};
+use super::connections::{self, Connection};
 use crate::sys::limits;
 
 const INTERVAL: Duration = Duration::from_secs(5);
 
-/// What the last check found.
-#[derive(Default)]
-struct Findings {
-    suspects: BTreeSet<Connection>,
-    /// Set if no connection was in doubt: the time, and the VIPs that were on other hosts.
-    quiet: Option<(Instant, Vec<IpAddr>)>,
-}
-
 impl EndpointTasks {
     pub(super) async fn end_lost_sessions(self: Arc<Self>) {
-        let (mut last, mut has_failed) = (Findings::default(), false);
+        let (mut suspects, mut has_failed) = (BTreeSet::new(), false);
         while self.status.has_changed().is_ok() {
             tokio::time::sleep(INTERVAL).await;
-            let result = Box::pin(self.end_suspects(&mut last)).await;
+            let result = Box::pin(self.end_suspects(&mut suspects)).await;
             if let (Err(error), false) = (&result, has_failed) {
                 tracing::warn!(
                     error = format!("{error:#}"),
@@ -45,8 +35,7 @@ impl EndpointTasks {
     }
 
     /// Ends the connections that are suspect for the second time in a row.
-    async fn end_suspects(&self, last: &mut Findings) -> anyhow::Result<()> {
-        let Findings { suspects, quiet } = last;
+    async fn end_suspects(&self, suspects: &mut BTreeSet<Connection>) -> anyhow::Result<()> {
         let (before, endpoint) = (std::mem::take(suspects), self.setting());
         let mut moved = Vec::new();
         if let Some(endpoint) = &endpoint {
@@ -58,19 +47,8 @@ impl EndpointTasks {
                     .map(|(_, vip)| vip),
             );
         }
-        quiet.take_if(|(at, known)| at.elapsed() >= QUIET_PERIOD || *known != moved);
-        if quiet.is_some() {
-            return Ok(());
-        }
-        let (began, all) = (Instant::now(), connections::list().await?);
-        for (connection, attempts) in &all {
-            if attempts.is_unanswered() || moved.contains(&connection.server.ip()) {
-                suspects.insert(*connection);
-            }
-        }
-        if suspects.is_empty() && !all.iter().any(|(_, attempts)| attempts.has_begun()) {
-            *quiet = Some((began, moved));
-        }
+        let all = connections::list().await?.into_iter();
+        suspects.extend(all.filter(|it| it.is_unanswered || moved.contains(&it.server.ip())));
         let lost_at = |port| {
             let lost = suspects
                 .intersection(&before)
