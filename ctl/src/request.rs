@@ -13,6 +13,7 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use crate::client::follow::{Deadline, Progress, follow};
 use crate::client::{Client, is_broken_connection};
 use crate::exit::{CliError, ExitKind};
+use crate::features::status::wait::until_open;
 use crate::options::{ChangeArgs, WaitOptions};
 use crate::output::text::stage;
 use crate::output::{Report, survey};
@@ -60,6 +61,10 @@ pub async fn submit(
     } else {
         waiting.timeout
     };
+    let changes_primary = matches!(
+        operation.kind,
+        request_kind::Kind::Switchover(_) | request_kind::Kind::Failover(_)
+    );
     let request = AskRequest {
         request_id: format!("{:016x}", rand::random::<u64>()),
         kind: Some(RequestKind {
@@ -82,6 +87,9 @@ pub async fn submit(
     let end = attempt.run_to_completion().await;
     attempt.display.clear();
     let last = end?;
+    if changes_primary && last.step() == RequestStep::Done && !change.dry_run {
+        until_open(client, last.epoch).await?;
+    }
     match last.step() {
         RequestStep::Failed => Err(CliError::new(
             ExitKind::Failed,

@@ -37,11 +37,23 @@ struct Fake {
 impl Fake {
     fn asks(self, script: AskScript) -> Self {
         self.scripts.lock().expect("not poisoned").push(script);
-        self
+        let status = with_primary(true);
+        Self { status, ..self }
     }
 
     fn asked(&self) -> Vec<(String, String)> {
         self.asked.lock().expect("not poisoned").clone()
+    }
+}
+
+fn with_primary(is_activated: bool) -> v1::Status {
+    v1::Status {
+        primary: "n2".to_owned(),
+        reign: Some(v1::Reign {
+            is_activated,
+            ..Default::default()
+        }),
+        ..Default::default()
     }
 }
 
@@ -552,6 +564,18 @@ async fn switchover_reports_progress_until_completion() {
     assert_exit(&output, 0, "pausing writes: waiting for n2");
     assert_eq!(stdout(&output), "Done: n2 is primary in epoch 5\n");
     assert_eq!(fake.asked()[0].1, "Bearer right");
+}
+
+#[tokio::test]
+async fn a_change_of_primary_ends_only_when_clients_are_admitted() {
+    for words in [&["switchover"][..], &["failover", "--to", "n2"]] {
+        let fake = Fake::default().asks(Ok(vec![step(v1::RequestStep::Done, "")]));
+        *fake.earlier.lock().expect("not poisoned") = vec![with_primary(false); 10];
+        let words = [words, &["--yes"]].concat();
+        let output = clusterctl(&[serve(fake.clone()).await], Some("right"), &words).await;
+        assert_exit(&output, 0, "");
+        assert!(fake.earlier.lock().expect("not poisoned").is_empty());
+    }
 }
 
 #[tokio::test]

@@ -18,6 +18,12 @@ impl v1::Status {
         non_empty(&self.primary)
     }
 
+    /// The name of the primary, once it accepts client connections.
+    pub fn open_primary(&self) -> Option<&str> {
+        let is_open = self.reign.as_ref().is_some_and(|it| it.is_activated);
+        self.primary().filter(|_| is_open)
+    }
+
     /// The name of the Raft leader.
     pub fn raft_leader(&self) -> Option<&str> {
         non_empty(&self.raft_leader)

@@ -205,6 +205,11 @@ fn clients_are_admitted_only_after_bootstrap_sql_and_hook() -> Result<()> {
         cluster.sql(first, "SELECT 1").is_err() && cluster.primaries().is_empty(),
         "clients were admitted before post_command ended"
     );
+    let waited = cluster.ctl(&["wait", "--open", "--timeout", "1s"]);
+    ensure!(
+        waited.is_err_and(|error| format!("{error:#}").contains("a primary that accepts writes")),
+        "a primary that admits no client counts as open"
+    );
     cluster.members[first].kill_host()?;
     holds_for(
         "the next primary does not admit clients either",

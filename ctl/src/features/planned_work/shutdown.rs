@@ -135,8 +135,7 @@ pub async fn start(context: &Context, args: &WholeCluster) -> Result<(), CliErro
         return write(context, text);
     }
     let status = wait::until(context, deadline.remaining(), |status| {
-        let is_open = status.reign.as_ref().is_some_and(|it| it.is_activated);
-        let serves = status.standby_cluster.is_some() || is_open && status.primary().is_some();
+        let serves = status.standby_cluster.is_some() || status.open_primary().is_some();
         let is_started = serves && open_stop(status).is_none();
         let awaited = "a primary that accepts writes (see `clusterctl status`)";
         Vec::from_iter((!is_started).then(|| awaited.to_owned()))

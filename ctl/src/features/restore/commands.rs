@@ -17,6 +17,7 @@ use crate::client::follow::{Deadline, Progress, follow};
 use crate::context::Context;
 use crate::exit::{CliError, ExitKind};
 use crate::features::backups::dispatch::{call_first_capable_member, switch_wal, target};
+use crate::features::status::wait::until_open;
 use crate::options::ChangeArgs;
 use crate::output::text::stage;
 use crate::output::{Report, confirm};
@@ -193,6 +194,9 @@ async fn follow_restore(
     let restore = follow(Deadline::after(timeout), poll, unfinished).await?;
     if restore.stage == "failed" {
         return Err(CliError::new(ExitKind::Failed, restore.text));
+    }
+    if matches!(&*restore.stage, "open" | "undone") {
+        until_open(&context.client, 0).await?;
     }
     context.write(&report(Some(&restore)))
 }

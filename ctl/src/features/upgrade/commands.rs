@@ -12,6 +12,7 @@ use super::args::{Upgrade, UpgradeCommand};
 use crate::client::follow::{Deadline, Progress, follow};
 use crate::context::Context;
 use crate::exit::{CliError, ExitKind};
+use crate::features::status::wait::until_open;
 use crate::options::ChangeArgs;
 use crate::output::{Report, confirm};
 use crate::request::requester;
@@ -110,6 +111,9 @@ async fn start(context: &Context, args: &Upgrade) -> Result<(), CliError> {
             upgrade.stage
         );
         return Err(CliError::new(ExitKind::Failed, text));
+    }
+    if !args.no_wait {
+        until_open(&context.client, 0).await?;
     }
     context.write(&report(Some(&upgrade)))
 }
@@ -227,6 +231,9 @@ async fn undo(context: &Context, change: &ChangeArgs) -> Result<(), CliError> {
         );
         return Err(CliError::new(ExitKind::Failed, text));
     }
+    if ended.stage == "undone" {
+        until_open(&context.client, 0).await?;
+    }
     context.write(&report(Some(&ended)))
 }
 
@@ -262,7 +269,7 @@ async fn redo(context: &Context, change: &ChangeArgs) -> Result<(), CliError> {
     send(false).await?;
     let poll = async || {
         let status = context.status().await?;
-        let is_open = status.primary().is_some() && status.reign.iter().any(|it| it.is_activated);
+        let is_open = status.open_primary().is_some();
         Ok(match get(context).await? {
             Some(upgrade) if is_open && upgrade.stage == "unconfirmed" => Progress::Done(upgrade),
             _ => Progress::Stage("waiting for a primary".to_owned()),

@@ -257,8 +257,7 @@ pub(super) fn secrets() -> Result<Secrets, CliError> {
 }
 
 pub(super) fn awaited_primary(status: &v1::Status) -> Option<String> {
-    let is_open = status.reign.as_ref().is_some_and(|it| it.is_activated);
-    let is_serving = (is_open && status.primary().is_some()) || status.standby_cluster.is_some();
+    let is_serving = status.open_primary().is_some() || status.standby_cluster.is_some();
     if is_serving && !status.is_stale() {
         return None;
     }

@@ -11,7 +11,7 @@ use cluster_core::features::planned_work::target::switchover_target;
 use cluster_core::features::replication::sync_status;
 use cluster_core::features::status::checks::{Check, Outcome};
 use cluster_core::{
-    ChangeKind, MemberKind, MemberName, PostgresStatus, Reason, RequestKind, RunKind,
+    ChangeKind, EpochState, MemberKind, MemberName, PostgresStatus, Reason, RequestKind, RunKind,
     StandbySyncStatus, SyncStatus,
 };
 use cluster_host::clock::millis;
@@ -67,7 +67,7 @@ pub fn build(
         system_identifier: state.system_identifier.unwrap_or(0),
         answered_by: local_status.me.to_string(),
         epoch: state.epoch().0,
-        reign: state.latest_epoch.as_ref().map(wire::latest_epoch),
+        reign: state.latest_epoch.as_ref().map(|epoch| reign(epoch, &all)),
         primary: evidence.primary.map_or_default(ToString::to_string),
         members: all
             .iter()
@@ -181,6 +181,17 @@ fn candidates(
         }
     })
     .collect()
+}
+
+/// The holder admits clients only after the activation, and after the bootstrap steps.
+fn reign(epoch: &EpochState, members: &[MemberFacts<'_>]) -> v1::Reign {
+    let holder = members.iter().find(|facts| *facts.name == epoch.holder);
+    let postgres = holder.and_then(|facts| Some(&facts.report?.postgres));
+    let is_closed = matches!(postgres, Some(PostgresStatus::Primary(it)) if !it.is_open);
+    v1::Reign {
+        is_activated: epoch.is_activated && !is_closed,
+        ..wire::latest_epoch(epoch)
+    }
 }
 
 fn operation(open: Operation) -> v1::Operation {

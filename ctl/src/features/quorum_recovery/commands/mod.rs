@@ -196,6 +196,5 @@ fn open_leader(status: &v1::Status) -> Option<String> {
     if status.standby_cluster.is_some() {
         return status.standby_leader().map(|member| member.name.clone());
     }
-    let is_activated = status.reign.as_ref()?.is_activated;
-    status.primary().filter(|_| is_activated).map(str::to_owned)
+    status.open_primary().map(str::to_owned)
 }

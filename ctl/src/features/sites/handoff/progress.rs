@@ -10,6 +10,7 @@ use crate::client::follow::{Deadline, Progress, follow, resend};
 use crate::client::rpc::{Reply, Service};
 use crate::exit::{CliError, ExitKind};
 use crate::features::sites::args::handoff::StepArgs;
+use crate::features::status::wait::until_open;
 use crate::request::requester;
 
 /// How long a change is sent again. It covers a Raft election.
@@ -111,8 +112,20 @@ impl<'a> Session<'a> {
         self.send(None, message, call).await
     }
 
-    /// Waits until the step that is recorded in `started` is done.
+    /// Waits until the step that is recorded in `started` is done, and a promotion has admitted clients.
     pub(super) async fn wait(
+        &self,
+        step: HandoffStep,
+        started: v1::HandoffStatus,
+    ) -> Result<v1::HandoffStatus, CliError> {
+        let done = self.wait_until_done(step, started).await?;
+        if step == HandoffStep::Promotion {
+            until_open(self.client, 0).await?;
+        }
+        Ok(done)
+    }
+
+    async fn wait_until_done(
         &self,
         step: HandoffStep,
         started: v1::HandoffStatus,

@@ -14,6 +14,7 @@ pub(super) const START_LIMIT: Duration = Duration::from_secs(600);
 pub(super) fn restart_result(report: &MemberReport) -> Option<Result<(), String>> {
     let name = &report.member;
     match (&report.postgres, &report.health.settings.refusal) {
+        (PostgresStatus::Primary(primary), None) if !primary.is_open => None,
         (PostgresStatus::Primary(_) | PostgresStatus::Standby(_), None) => Some(Ok(())),
         (PostgresStatus::Primary(_) | PostgresStatus::Standby(_), Some(refusal)) => {
             Some(Err(format!(
