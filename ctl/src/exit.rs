@@ -4,6 +4,8 @@
 use std::fmt;
 use std::process::ExitCode;
 
+use cluster_core::base::text::shortened;
+
 /// The exit code section of `--help`. A test checks that the documentation has the same text.
 pub const EXIT_CODES_HELP: &str = "\
 Exit codes:
@@ -118,7 +120,9 @@ impl CliError {
 
 impl fmt::Display for CliError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.kind.as_str(), self.message)
+        // A message can quote a line of the input, which may be as long as its file.
+        let lines = Vec::from_iter(self.message.split('\n').map(shortened));
+        write!(f, "{}: {}", self.kind.as_str(), lines.join("\n"))
     }
 }
 
@@ -143,6 +147,15 @@ pub fn usage(text: impl Into<String>) -> CliError {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_long_quotation_is_shortened_and_keeps_its_cause() {
+        let quoted = "[".repeat(800_000);
+        let shown = usage(format!("line 1: `{quoted}` is wrong\nline 2: so is this")).to_string();
+        assert!(shown.len() < 5000, "{}", shown.len());
+        assert!(shown.starts_with("usage: line 1: `["));
+        assert!(shown.ends_with("[` is wrong\nline 2: so is this"));
+    }
 
     #[test]
     fn exit_codes_are_unique_and_listed_in_help() {

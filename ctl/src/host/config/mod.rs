@@ -347,9 +347,7 @@ fn run_daemon(path: &Path, flag: &str) -> Result<process::Finished, CliError> {
     if finished.is_success {
         return Ok(finished);
     }
-    // The operator has never seen a candidate's path.
-    let shown = path.parent().unwrap_or(path).display().to_string();
-    Err(usage(finished.stderr.trim().replace(&shown, CONFIG_DIR)))
+    Err(usage(finished.stderr.trim()))
 }
 
 /// A configuration in a temporary directory, with this host's drop-ins, for checks that must change
@@ -375,14 +373,21 @@ impl Candidate {
 
     /// The values that the daemon would use.
     pub fn effective(&self) -> Result<Effective, CliError> {
-        Effective::load(&self.0.path().join(FILE))
+        Effective::load(&self.0.path().join(FILE)).map_err(|error| self.as_installed(&error))
     }
 
     /// Runs `clusterd --check-config` and shows its warnings.
     pub fn check(&self) -> Result<(), CliError> {
-        let finished = run_daemon(&self.0.path().join(FILE), "--check-config")?;
+        let finished = run_daemon(&self.0.path().join(FILE), "--check-config");
+        let finished = finished.map_err(|error| self.as_installed(&error))?;
         eprint!("{}", finished.stderr);
         Ok(())
+    }
+
+    /// The operator has never seen a candidate's path.
+    fn as_installed(&self, error: &CliError) -> CliError {
+        let directory = self.0.path().display().to_string();
+        CliError::new(error.kind, error.message.replace(&directory, CONFIG_DIR))
     }
 
     /// A command that runs `clusterd` with this configuration.

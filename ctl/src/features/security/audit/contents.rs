@@ -1,10 +1,11 @@
 //! Entries of the audit log from members or a file, and the check of their chains.
 
 use std::collections::BTreeMap;
-use std::io::{self, BufRead, Write};
+use std::io::{self, BufRead, Read as _, Write};
 
 use cluster_core::features::security::state::audit::check::{AuditRange, AuditTrailer, ChainCheck};
 use cluster_core::features::security::state::audit::{AuditChain, AuditEntry};
+use cluster_host::text::MAX_BYTES;
 
 /// Entries, and the ranges that they must cover.
 #[derive(Debug, Default)]
@@ -23,11 +24,20 @@ impl Contents {
     }
 
     /// Reads an export, or several concatenated repository objects.
-    pub(super) fn read(file: impl BufRead) -> io::Result<Contents> {
+    pub(super) fn read(mut file: impl BufRead) -> io::Result<Contents> {
         let mut contents = Contents::default();
         let mut ends_with_trailer = false;
-        for (index, line) in file.split(b'\n').enumerate() {
-            let line = line?;
+        for number in 1_u64.. {
+            let mut line = Vec::new();
+            let mut limited = file.by_ref().take(MAX_BYTES as u64 + 1);
+            match limited.read_until(b'\n', &mut line)? {
+                0 => break,
+                1..=MAX_BYTES => {}
+                _ => {
+                    let cause = format!("line {number} is longer than {} MiB", MAX_BYTES >> 20);
+                    return Err(io::Error::new(io::ErrorKind::InvalidData, cause));
+                }
+            }
             ends_with_trailer = false;
             if let Ok(entry) = serde_json::from_slice::<AuditEntry>(&line) {
                 contents.add(entry);
@@ -35,7 +45,7 @@ impl Contents {
                 contents.ranges.extend(trailer.ranges);
                 ends_with_trailer = true;
             } else {
-                let problem = format!("line {} is not an audit entry", index + 1);
+                let problem = format!("line {number} is not an audit entry");
                 contents.problems.push(problem);
                 return Ok(contents);
             }
@@ -140,6 +150,12 @@ mod tests {
     fn is_verified(text: &str) -> bool {
         let contents = Contents::read(text.as_bytes()).unwrap();
         contents.problems().is_empty()
+    }
+
+    #[test]
+    fn an_endless_line_is_refused() {
+        let error = Contents::read(io::BufReader::new(io::repeat(0))).unwrap_err();
+        assert_eq!(error.to_string(), "line 1 is longer than 1 MiB");
     }
 
     #[test]
