@@ -128,8 +128,17 @@ impl Backend {
             name,
             address,
         };
-        self.peers
-            .try_parameters(target, settings, VALIDATION_TIMEOUT)
-            .await
+        let call = || {
+            self.peers
+                .try_parameters(target, settings, VALIDATION_TIMEOUT)
+        };
+        match call().await {
+            // A connection from before a reboot of the member's host fails when it is next used.
+            Err(client::Error::Unreachable {
+                before_sending: false,
+                ..
+            }) => Box::pin(call()).await,
+            answer => answer,
+        }
     }
 }
