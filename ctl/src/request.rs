@@ -11,9 +11,9 @@ use cluster_proto::v1::{AskProgress, AskRequest, RequestKind, RequestStep, reque
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
 use crate::client::follow::{Deadline, Progress, follow};
+use crate::client::quorum::until_open;
 use crate::client::{Client, is_broken_connection};
 use crate::exit::{CliError, ExitKind};
-use crate::features::status::wait::until_open;
 use crate::options::{ChangeArgs, WaitOptions};
 use crate::output::text::stage;
 use crate::output::{Report, survey};

@@ -35,10 +35,12 @@ struct Fake {
 }
 
 impl Fake {
-    fn asks(self, script: AskScript) -> Self {
+    fn asks(mut self, script: AskScript) -> Self {
         self.scripts.lock().expect("not poisoned").push(script);
-        let status = with_primary(true);
-        Self { status, ..self }
+        if self.status.members.is_empty() {
+            self.status = with_primary(true);
+        }
+        self
     }
 
     fn asked(&self) -> Vec<(String, String)> {

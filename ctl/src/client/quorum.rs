@@ -7,6 +7,7 @@ use cluster_proto::v1;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
+use crate::client::follow::{Deadline, Progress, follow};
 use crate::client::{Client, no_member_responded};
 use crate::exit::{CliError, ExitKind};
 
@@ -14,6 +15,8 @@ use crate::exit::{CliError, ExitKind};
 const MAX_REPORT_AGE: Duration = Duration::from_secs(1);
 /// The interval between reads while newer reports are awaited.
 const REREAD_INTERVAL: Duration = Duration::from_millis(50);
+/// How long an activated primary may take to admit clients. It covers a failover.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long an endpoint is awaited once a later one has shown that a member is silent. Otherwise the
 /// order is kept, so that a read goes to the member that took the previous change.
@@ -74,6 +77,26 @@ pub async fn best_member(client: &Client) -> Result<(String, v1::Status), CliErr
         .into_iter()
         .min_by_key(|(_, status)| Reverse((status.has_quorum(), status.applied_index)));
     best.ok_or_else(|| no_member_responded(&failures))
+}
+
+/// Waits until a primary of `epoch` or a later one admits clients. Operations are recorded as done
+/// when they have activated it, which is earlier. A standby cluster has no primary to wait for.
+///
+/// # Errors
+/// It does not do so in time.
+pub async fn until_open(client: &Client, epoch: u64) -> Result<(), CliError> {
+    let poll = async || {
+        let status = best_member(client).await?.1;
+        let is_open = status.open_primary().is_some() || status.standby_cluster.is_some();
+        Ok(if is_open && status.epoch >= epoch {
+            Progress::Done(())
+        } else {
+            Progress::Waiting("no primary accepts writes yet".to_owned())
+        })
+    };
+    let unfinished =
+        |last: &str| format!("the change is made, but {last}; see `clusterctl status`");
+    Box::pin(follow(Deadline::after(OPEN_TIMEOUT), poll, unfinished)).await
 }
 
 /// Reads the status again while it shows an outage that rests on reports from before `began`.

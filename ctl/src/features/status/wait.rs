@@ -9,17 +9,14 @@ use tokio::time::Instant;
 
 use super::args::Wait;
 use crate::client::follow::{Deadline, Progress, follow};
+use crate::client::is_stopped;
 use crate::client::quorum::best_member;
-use crate::client::{Client, is_stopped};
 use crate::context::Context;
 use crate::exit::{CliError, ExitKind};
 use crate::output::{Report, text};
 
 /// With less time left than this, the reports that are there decide.
 const REPORT_TIME: Duration = Duration::from_secs(1);
-/// How long an activated primary may take to admit clients. It covers a failover.
-const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
-const OPEN: &str = "a primary that accepts writes";
 /// What every condition waits for in a stopped cluster.
 const START: &str = "`clusterctl start`, because the cluster is stopped";
 
@@ -34,7 +31,7 @@ pub async fn run(context: &Context, wanted: &Wait) -> Result<(), CliError> {
     let poll = async || {
         let age = began.elapsed();
         let awaits_start = Cell::new(false);
-        let result = check(&context.client, |status| {
+        let result = check(context, |status| {
             awaits_start.set(needs_start(status, wanted));
             match unmet(status, wanted) {
                 missing if missing.is_empty() && age + REPORT_TIME < wanted.timeout => {
@@ -90,32 +87,16 @@ pub async fn until(
     timeout: Duration,
     unmet: impl Fn(&v1::Status) -> Vec<String>,
 ) -> Result<v1::Status, CliError> {
-    let poll = async || check(&context.client, &unmet).await;
+    let poll = async || check(context, &unmet).await;
     follow(Deadline::after(timeout), poll, still_waiting).await
 }
 
-/// Waits until a primary of `epoch` or a later one admits clients. Operations are recorded as done
-/// when they have activated it, which is earlier. A standby cluster has no primary to wait for.
-///
-/// # Errors
-/// It does not do so in time.
-pub async fn until_open(client: &Client, epoch: u64) -> Result<(), CliError> {
-    let unmet = |status: &v1::Status| {
-        let is_open = status.open_primary().is_some() || status.standby_cluster.is_some();
-        Vec::from_iter((!is_open || status.epoch < epoch).then(|| OPEN.to_owned()))
-    };
-    let poll = async || check(client, unmet).await;
-    let unfinished = |last: &str| format!("the change is made, but {}", still_waiting(last));
-    let opened = follow(Deadline::after(OPEN_TIMEOUT), poll, unfinished);
-    Box::pin(opened).await.map(drop)
-}
-
 async fn check(
-    client: &Client,
+    context: &Context,
     unmet: impl Fn(&v1::Status) -> Vec<String>,
 ) -> Result<Progress<v1::Status>, CliError> {
     // No warning about a stale view: that is normal while members start.
-    let status = best_member(client).await?.1;
+    let status = best_member(&context.client).await?.1;
     Ok(match unmet(&status).as_slice() {
         [] => Progress::Done(status),
         missing => Progress::Waiting(missing.join("; ")),
@@ -151,7 +132,7 @@ pub fn unmet(status: &v1::Status, wanted: &Wait) -> Vec<String> {
     // A standby cluster has no primary; it is healthy when all members stream.
     let needs_primary = wanted.open || status.standby_cluster.is_none();
     if (wanted.healthy || wanted.streaming || wanted.open) && needs_primary && primary.is_none() {
-        missing.push(OPEN.to_owned());
+        missing.push("a primary that accepts writes".to_owned());
     }
     let standbys = status
         .members

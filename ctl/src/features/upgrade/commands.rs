@@ -10,9 +10,9 @@ use serde_json::json;
 
 use super::args::{Upgrade, UpgradeCommand};
 use crate::client::follow::{Deadline, Progress, follow};
+use crate::client::quorum::until_open;
 use crate::context::Context;
 use crate::exit::{CliError, ExitKind};
-use crate::features::status::wait::until_open;
 use crate::options::ChangeArgs;
 use crate::output::{Report, confirm};
 use crate::request::requester;

@@ -7,10 +7,10 @@ use cluster_proto::v1::{self, handoffs_client::HandoffsClient};
 
 use crate::client::Client;
 use crate::client::follow::{Deadline, Progress, follow, resend};
+use crate::client::quorum::until_open;
 use crate::client::rpc::{Reply, Service};
 use crate::exit::{CliError, ExitKind};
 use crate::features::sites::args::handoff::StepArgs;
-use crate::features::status::wait::until_open;
 use crate::request::requester;
 
 /// How long a change is sent again. It covers a Raft election.
