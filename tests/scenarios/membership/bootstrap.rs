@@ -205,7 +205,9 @@ fn clients_are_admitted_only_after_bootstrap_sql_and_hook() -> Result<()> {
         cluster.sql(first, "SELECT 1").is_err() && cluster.primaries().is_empty(),
         "clients were admitted before post_command ended"
     );
-    let waited = cluster.ctl(&["wait", "--open", "--timeout", "1s"]);
+    // A standby knows this only from the primary's reports.
+    let standby = cluster.members[(first + 1) % 3].grpc();
+    let waited = cluster.ctl(&["--endpoints", &standby, "wait", "--open", "--timeout", "1s"]);
     ensure!(
         waited.is_err_and(|error| format!("{error:#}").contains("a primary that accepts writes")),
         "a primary that admits no client counts as open"
