@@ -199,6 +199,11 @@ impl PoolerConfig {
                             "client_tls_sslmode = prefer\nclient_tls_cert_file = {dir}/server.crt\n\
                              client_tls_key_file = {dir}/server.key"
                         );
+                        // PgBouncer always asks for a client certificate. Its default is to parse all
+                        // of the system's CAs in each reload, while it holds the clients.
+                        if self.server_cas.is_some() {
+                            let _ = writeln!(main, "client_tls_ca_file = {dir}/ca.crt");
+                        }
                         files.push(("server.crt", chain.clone()));
                         files.push(("server.key", key.expose().to_owned()));
                     }

@@ -39,6 +39,10 @@ pub(super) fn check_logins(site: &Site) -> Result<()> {
     for host in [DNS_NAME, VIP, site.members[2].address()] {
         assert_eq!(verified(site, host)?, "app");
     }
+    // PostgreSQL ignores a certificate that no rule requires, but PgBouncer verifies it.
+    site.ctl("tls issue reporting --role viewer --out /srv/shared/client")?;
+    let certificate = "sslcert=/srv/shared/client/client.crt sslkey=/srv/shared/client/client.key";
+    assert_eq!(site.query(certificate, "SELECT current_user")?, "app");
     site.sql(
         "CREATE ROLE fresh LOGIN PASSWORD 'p'; CREATE ROLE boss LOGIN SUPERUSER PASSWORD 'p';
          CREATE ROLE expired LOGIN PASSWORD 'p' VALID UNTIL '2001-01-01';",
