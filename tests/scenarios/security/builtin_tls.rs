@@ -84,10 +84,6 @@ fn a_cluster_from_hand_written_files_requires_tls_from_its_first_clone() -> Resu
     ensure!(on_host(&["pause", "--yes"]).is_err());
 
     ensure!(cluster.send(0, "PATCH", "/config", "{}")?.status == 403);
-    for member in &cluster.members {
-        let log = std::fs::read_to_string(member.log())?;
-        ensure!(!log.contains("cloning without verification"), "{log}");
-    }
     cluster.trust_own_authority()?;
     let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     wait_verified_replication(&cluster, primary)?;
@@ -95,5 +91,35 @@ fn a_cluster_from_hand_written_files_requires_tls_from_its_first_clone() -> Resu
     cluster.ctl(&["settings", "set", "hba.1=hostssl all all all md5", "--yes"])?;
     let refusal = cluster.ctl(&["tls", "disable", "--yes"]);
     ensure!(refusal.is_err_and(|error| format!("{error:#}").contains("hba.1")));
+    cluster.finish()
+}
+
+#[test]
+fn a_member_is_not_cloned_until_it_can_verify_its_source() -> Result<()> {
+    let mut cluster = ClusterBuilder::new("unverified-clone").start()?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
+    operator::require_tls(&cluster)?;
+    wait_verified_replication(&cluster, primary)?;
+
+    let member = &mut cluster.members[(primary + 1) % 3];
+    member.kill_host()?;
+    std::fs::remove_dir_all(member.data_dir())?;
+    let files = member.state_dir().join("postgres");
+    std::fs::remove_file(files.join("builtin-ca.crt"))?;
+    // The daemon writes this file before the CA, and cannot replace a directory.
+    let obstacle = files.join("builtin-server.pem");
+    std::fs::remove_file(&obstacle)?;
+    std::fs::create_dir(&obstacle)?;
+    member.start()?;
+    let is_cloned = || member.data_dir().join("PG_VERSION").exists();
+    wait_until("the clone ends", WAIT_TIMEOUT, || {
+        let log = std::fs::read_to_string(member.log()).map_err(|error| error.to_string())?;
+        let is_refused = log.contains("the installation of the cluster's CA");
+        (is_refused || is_cloned()).then_some(()).ok_or(log)
+    })?;
+    ensure!(!is_cloned(), "the source was not verified");
+
+    std::fs::remove_dir(&obstacle)?;
+    wait_verified_replication(&cluster, primary)?;
     cluster.finish()
 }

@@ -54,6 +54,11 @@ impl ConfigFiles {
         SourceAuthority { file, checks_names }
     }
 
+    /// Whether the CAs that verify the other members are installed.
+    pub fn verifies_members(&self) -> bool {
+        self.builtin_use().verifies.load(Ordering::Acquire)
+    }
+
     /// Whether the paired site's CAs are installed.
     pub fn verifies_paired_site(&self) -> bool {
         self.builtin_use().paired.lock().is_some()
@@ -61,16 +66,14 @@ impl ConfigFiles {
 
     /// Whether any file of the built-in CA is installed.
     pub fn has_builtin_tls(&self) -> bool {
-        let used = self.builtin_use();
-        used.serves.load(Ordering::Acquire)
-            || used.verifies.load(Ordering::Acquire)
+        self.builtin_use().serves.load(Ordering::Acquire)
+            || self.verifies_members()
             || self.verifies_paired_site()
     }
 
     /// Whether installing `wanted` may change `primary_conninfo`, which restarts the WAL receiver.
     pub fn would_reconnect(&self, wanted: &BuiltInCertificates) -> bool {
-        let verifies = self.builtin_use().verifies.load(Ordering::Acquire);
-        verifies != wanted.trusted.is_some() && self.configured_upstream().is_some()
+        self.verifies_members() != wanted.trusted.is_some() && self.configured_upstream().is_some()
     }
 
     /// Whether the user has configured the server's certificate, or turned `ssl` off.

@@ -1,5 +1,6 @@
 //! Replaces this member's data directory with a clone.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_core::base::remote_primary;
@@ -17,48 +18,33 @@ use crate::reconcile::actions::{
     ActionContext, ActionExecutor, ActionOutcome, CopyError, Error, STOP_BUDGET, failed_to,
 };
 
-/// How long a new member's clone waits for the built-in CA to be installed.
+/// How long a clone waits for the CAs that verify its source. It then fails, and is retried.
 const AUTHORITY_TIMEOUT: Duration = Duration::from_secs(15);
 const AUTHORITY_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl ActionExecutor {
-    /// Lets a new member verify the source of its first clone. Once the clone has started, it holds
-    /// the lock that installing the CA needs.
-    async fn wait_for_authority(&self) {
-        let mut applied = self.applied.clone();
-        let installed = applied.wait_for(|applied| {
-            let tls = &applied.state.security.tls;
-            let member = applied.state.members.get(&self.me);
-            let node = member.map(|member| member.joining.unwrap_or(member.node));
-            let is_installed = node.is_none_or(|node| tls.is_current_on(&self.me, node));
-            !tls.is_starting() && (is_installed || !tls.verifies_replication())
-        });
-        let is_late = tokio::time::timeout(AUTHORITY_TIMEOUT, installed)
-            .await
-            .is_err();
-        if is_late {
-            tracing::warn!("the built-in CA is not installed yet; cloning without verification");
-        }
-    }
-
-    /// Refuses to clone the paired site unverified while its CAs are known and not installed yet.
-    async fn wait_for_paired_authority(&self, state: &ClusterState) -> Result<(), Error> {
-        let is_known = state
-            .site
-            .pairing
-            .iter()
-            .any(|it| it.server_cas().is_some());
-        let deadline = Instant::now() + AUTHORITY_TIMEOUT;
-        while is_known && !self.postgres.config().verifies_paired_site() {
+    /// Refuses to clone before the source can be verified. Once the clone has started, it holds the
+    /// lock that installing a CA needs.
+    async fn wait_for_authorities(&self, is_remote: bool) -> Result<(), Error> {
+        let (config, deadline) = (self.postgres.config(), Instant::now() + AUTHORITY_TIMEOUT);
+        loop {
+            let state = Arc::clone(&self.applied.borrow().state);
+            let (tls, pairing) = (&state.security.tls, state.site.pairing.as_ref());
+            let has_paired = is_remote && pairing.is_some_and(|it| it.server_cas().is_some());
+            let what =
+                if tls.is_starting() || tls.verifies_replication() && !config.verifies_members() {
+                    "the installation of the cluster's CA (see `clusterctl tls status`)"
+                } else if has_paired && !config.verifies_paired_site() {
+                    "the installation of the paired site's CAs"
+                } else {
+                    return Ok(());
+                };
             if Instant::now() >= deadline {
-                return Err(Error::TimedOut {
-                    what: "the installation of the paired site's CAs",
-                    limit: AUTHORITY_TIMEOUT,
-                });
+                let limit = AUTHORITY_TIMEOUT;
+                return Err(Error::TimedOut { what, limit });
             }
             sleep(AUTHORITY_POLL_INTERVAL).await;
         }
-        Ok(())
     }
 
     /// Records that a copy has become the data directory.
@@ -110,7 +96,9 @@ impl ActionExecutor {
         in_place: Option<u64>,
         context: ActionContext,
     ) -> Result<ActionOutcome, Error> {
-        context.cancellable(self.wait_for_authority()).await?;
+        let is_remote = from.as_str() == remote_primary::REMOTE;
+        let installed = self.wait_for_authorities(is_remote);
+        context.cancellable(installed).await??;
         match (
             self.postgres.volumes().require_replaceable().await,
             request.clone(),
@@ -123,10 +111,7 @@ impl ActionExecutor {
         }
         Box::pin(self.keep_unarchived_wal(Rejoin::Clone, &context)).await?;
         let source = source_of(&context.state, request.as_ref());
-        let is_remote = from.as_str() == remote_primary::REMOTE;
         let repository = if is_remote {
-            let installed = self.wait_for_paired_authority(&context.state);
-            context.cancellable(installed).await??;
             self.upstream_repository.as_deref()
         } else {
             self.repository.as_deref()
