@@ -40,6 +40,17 @@ fn other_icu(bin: &Path, folder: &Path) -> Result<PathBuf> {
     Ok(folder.to_owned())
 }
 
+/// Restarts a member's host with another ICU version.
+fn upgrade_icu(cluster: &mut Cluster, member: usize) -> Result<()> {
+    let bin = cluster.members[member].bin.clone();
+    let own = other_icu(&bin, &cluster.folder.join("other-icu"))?;
+    cluster.members[member].kill_host()?;
+    let quoted = |path: &Path| format!("bin_dir = \"{}\"", path.display());
+    cluster.edit_config(member, &quoted(&bin), &quoted(&own))?;
+    cluster.members[member].start()?;
+    cluster.wait_streaming(2, WAIT_TIMEOUT).map(drop)
+}
+
 #[test]
 fn l4_collation_mismatch_needs_permission_for_promotion() -> Result<()> {
     let mut cluster = ClusterBuilder::new("collations").start()?;
@@ -50,13 +61,7 @@ fn l4_collation_mismatch_needs_permission_for_promotion() -> Result<()> {
         primary,
         "CREATE DATABASE shop TEMPLATE template0 LOCALE_PROVIDER icu ICU_LOCALE 'de'",
     )?;
-    let bin = cluster.members[upgraded].bin.clone();
-    let own = other_icu(&bin, &cluster.folder.join("other-icu"))?;
-    cluster.members[upgraded].kill_host()?;
-    let quoted = |path: &Path| format!("bin_dir = \"{}\"", path.display());
-    cluster.edit_config(upgraded, &quoted(&bin), &quoted(&own))?;
-    cluster.members[upgraded].start()?;
-    cluster.wait_streaming(2, WAIT_TIMEOUT)?;
+    upgrade_icu(&mut cluster, upgraded)?;
 
     let wait_mismatch = |cluster: &Cluster, (member, version): (usize, &str), wanted: bool| {
         let what = format!("{} has a collation mismatch: {wanted}", names[member]);
@@ -99,7 +104,7 @@ fn l4_collation_mismatch_needs_permission_for_promotion() -> Result<()> {
     let new = cluster.wait_replicating(2 * WAIT_TIMEOUT)?;
     ensure!(new == upgraded, "{} is the primary", names[new]);
     wait_check(&cluster, &names[upgraded], CHECK, "failed", "database shop")?;
-    // The other members match the data until it has been sorted again.
+    // The other members stay eligible until the data has been sorted again.
     cluster.ctl(&["settings", "set", "accept_other_collations=", "--yes"])?;
     cluster.ctl(&["switchover", "--to", &names[other], "--dry-run"])?;
     cluster.sql(upgraded, "ALTER DATABASE shop REFRESH COLLATION VERSION")?;
@@ -158,6 +163,51 @@ fn a_mismatch_on_every_host_is_reported_and_blocks_no_failover(
     Ok(())
 }
 step!(a_mismatch_on_every_host_is_reported_and_blocks_no_failover);
+
+#[test]
+fn indexes_that_another_version_wrote_are_reported_after_a_failover_back() -> Result<()> {
+    let mut cluster = ClusterBuilder::new("mixed-collations").start()?;
+    let first = cluster.wait_replicating(WAIT_TIMEOUT)?;
+    let upgraded = (first + 1) % 3;
+    let name = cluster.members[upgraded].name.clone();
+    let create = "CREATE DATABASE shop TEMPLATE template0 LOCALE_PROVIDER icu ICU_LOCALE 'de'";
+    cluster.sql(first, create)?;
+    cluster.sql(
+        first,
+        "CREATE TABLE t (name text COLLATE \"sv-x-icu\" UNIQUE)",
+    )?;
+    upgrade_icu(&mut cluster, upgraded)?;
+    cluster.ctl(&["settings", "set", "accept_other_collations=true", "--yes"])?;
+    cluster.ctl(&["wait", "--healthy"])?;
+    cluster.ctl(&["switchover", "--to", &name, "--yes"])?;
+    let databases = ["database postgres", "database shop"];
+    for member in &cluster.members {
+        let result = if member.name == name {
+            "failed"
+        } else {
+            "warning"
+        };
+        for database in databases {
+            wait_check(&cluster, &member.name, CHECK, result, database)?;
+        }
+    }
+
+    cluster.members[upgraded].kill_host()?;
+    let new = cluster.wait_other_primary(upgraded, WAIT_TIMEOUT)?;
+    let name = &cluster.members[new].name;
+    for database in databases {
+        wait_check(&cluster, name, CHECK, "failed", database)?;
+    }
+    cluster.sql(new, "REINDEX TABLE t")?;
+    cluster.sql(new, "ALTER COLLATION \"sv-x-icu\" REFRESH VERSION")?;
+    cluster.sql(new, "ALTER DATABASE shop REFRESH COLLATION VERSION")?;
+    wait_check(&cluster, name, CHECK, "passed", "")?;
+    cluster.sql(new, "DROP TABLE t")?;
+    cluster.sql(new, "DROP DATABASE shop")?;
+    cluster.members[upgraded].start()?;
+    cluster.wait_replicating(2 * WAIT_TIMEOUT)?;
+    cluster.finish()
+}
 
 /// A standby learns only of the first database that uses each collation.
 #[test]

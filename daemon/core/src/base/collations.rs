@@ -13,6 +13,10 @@ use super::ids::MemberName;
 /// The databases that a message names for each version.
 const MAX_NAMED: usize = 5;
 
+/// Joins two versions in the catalog once both may have sorted the data. No library reports such a
+/// version, so every host has a mismatch until the indexes are rebuilt and the version is refreshed.
+pub const MIXED: &str = " and ";
+
 /// The version that one host has for each locale: `de_DE.UTF-8` → `2.36`, `ICU de` → `153.120`.
 /// Locales with a fixed order (`C`) are omitted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,17 +48,28 @@ pub struct Mismatch {
 }
 
 impl Mismatch {
+    /// Whether the catalog says that a primary with another version has accepted writes.
+    pub fn is_mixed(&self) -> bool {
+        self.recorded.contains(MIXED)
+    }
+
     fn remedy(&self) -> String {
         let database = format!("\"{}\"", self.database.replace('"', "\"\""));
         let refresh = match &self.collation {
             Some(collation) => format!("ALTER COLLATION {collation} REFRESH VERSION"),
             None => format!("ALTER DATABASE {database} REFRESH COLLATION VERSION"),
         };
-        format!(
-            "once the primary has this version, connect to the database {database} there, run \
-             `REINDEX DATABASE {database}` and then `{refresh}`, and repeat that for any other \
-             database. Or install the recorded version on this host"
-        )
+        let rebuild = format!(
+            "connect to the database {database} on the primary, run `REINDEX DATABASE {database}` \
+             and then `{refresh}`, and repeat that for any other database"
+        );
+        match self.is_mixed() {
+            true => format!("a primary with another version has accepted writes: {rebuild}"),
+            false => format!(
+                "once the primary has this version, {rebuild}. Or install the recorded version on \
+                 this host"
+            ),
+        }
     }
 }
 

@@ -1,6 +1,6 @@
 //! Collation library versions on this host and on the latest primary.
 
-use cluster_core::base::collations::{Collations, Mismatch, PrimaryCollations};
+use cluster_core::base::collations::{Collations, MIXED, Mismatch, PrimaryCollations};
 
 use crate::session::Text;
 use crate::yielding::RAW_DATABASE_NAME;
@@ -19,7 +19,45 @@ CASE datlocprovider WHEN 'i' \
   datcollversion AS recorded, pg_database_collation_actual_version(oid) AS actual \
 FROM pg_database d WHERE datlocprovider IN ('c', 'i') AND datconnlimit <> -2 ORDER BY datname";
 
+/// Puts this host's version and `$1` before each default that differs from it.
+const MIX_DEFAULTS: &str = "\
+UPDATE pg_database SET datcollversion = pg_database_collation_actual_version(oid) || $1::text || datcollversion \
+WHERE CASE WHEN datlocprovider IN ('c', 'i') AND datconnlimit <> -2 AND strpos(datcollversion, $1) = 0 \
+  THEN datcollversion <> pg_database_collation_actual_version(oid) END";
+
+/// The same for the collation `$2`.
+const MIX_COLLATION: &str = "\
+UPDATE pg_collation SET collversion = pg_collation_actual_version(oid) || $1::text || collversion \
+WHERE CASE WHEN oid = $2::text::regcollation AND strpos(collversion, $1) = 0 \
+  THEN collversion <> pg_collation_actual_version(oid) END";
+
 impl Sessions {
+    /// Records in the primary's catalog that it sorts differently from the data. A host with the
+    /// recorded version would otherwise trust the index entries that this one writes.
+    ///
+    /// # Errors
+    /// A database could not be updated. The others are.
+    pub async fn record_mixed_order(&self, mismatches: &[Mismatch]) -> Result<(), Error> {
+        let (limit, mut result) = (limits::STATEMENT, Ok(()));
+        let unrecorded = || mismatches.iter().filter(|it| !it.is_mixed());
+        if unrecorded().any(|it| it.collation.is_none()) {
+            result = self.query(limit, MIX_DEFAULTS, &[&MIXED]).await.map(drop);
+        }
+        for mismatch in unrecorded() {
+            let Some(collation) = &mismatch.collation else {
+                continue;
+            };
+            let update = async {
+                let session = self.connect_to(&mismatch.database, limit).await?;
+                session
+                    .query(limit, MIX_COLLATION, &[&MIXED, collation])
+                    .await
+            };
+            result = result.and(Box::pin(update).await.map(drop));
+        }
+        result
+    }
+
     /// This host's versions of the databases' default collations, and those that a database has recorded
     /// differently. Both are empty before PostgreSQL 15, which records none.
     ///

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use cluster_core::PostgresStatus;
 use cluster_core::base::check::CheckResult;
-use cluster_core::base::collations::CollationFacts;
+use cluster_core::base::collations::{CollationFacts, Mismatch};
 use cluster_core::base::finding::Code;
 use cluster_core::features::failover::eligibility::updated_collations;
 use tokio::time::timeout;
@@ -23,7 +23,26 @@ fn is_down(status: &PostgresStatus) -> bool {
     matches!(status, Empty | Stopped(_) | Starting { .. } | Stopping)
 }
 
+fn is_open_primary(status: &PostgresStatus) -> bool {
+    matches!(status, PostgresStatus::Primary(primary) if primary.is_open)
+}
+
 impl BackgroundTasks {
+    /// On a primary that accepts writes, makes its mismatches apply to every copy of the data.
+    pub(super) async fn record_mixed_order(&self, mismatches: &[Mismatch]) {
+        let accepts_writes = is_open_primary(&self.postgres_status.borrow());
+        if accepts_writes
+            && !self.is_primary_moving()
+            && let Err(error) = self
+                .postgres
+                .sessions()
+                .record_mixed_order(mismatches)
+                .await
+        {
+            tracing::warn!(%error, "could not record the primary's collation versions in the catalog");
+        }
+    }
+
     /// Reads the stored versions of the primary. The member's first report depends on them.
     pub(crate) fn load_collations_of_primary(&self) {
         let stored = self.postgres.state_dir().collations_of_primary();
@@ -51,9 +70,9 @@ impl BackgroundTasks {
     pub(crate) async fn watch_own_collations(mut self) {
         self.findings
             .require_check(Code::CollationVersions, QUERY_INTERVAL);
-        let phase = |status: &PostgresStatus| (role(status), is_down(status));
+        let phase = |it: &PostgresStatus| (role(it), is_down(it), is_open_primary(it));
         loop {
-            let (running, is_down) = phase(&self.postgres_status.borrow());
+            let began @ (running, is_down, _) = phase(&self.postgres_status.borrow());
             let mut delay = QUERY_INTERVAL;
             if is_down {
                 self.findings.set_collations(None);
@@ -61,6 +80,7 @@ impl BackgroundTasks {
             } else if running.is_some() {
                 match self.postgres.sessions().collations().await {
                     Ok((versions, mismatches)) => {
+                        self.record_mixed_order(&mismatches).await;
                         self.findings.set_collations(Some(versions));
                         self.record_collations(|it| it.defaults = Some(mismatches));
                     }
@@ -72,7 +92,7 @@ impl BackgroundTasks {
                     }
                 }
             }
-            let has_changed = |status: &PostgresStatus| phase(status) != (running, is_down);
+            let has_changed = |status: &PostgresStatus| phase(status) != began;
             let changed = self.postgres_status.wait_for(has_changed);
             if let Ok(Err(_closed)) = timeout(delay, changed).await {
                 return;

@@ -75,6 +75,7 @@ impl BackgroundTasks {
                 {
                     Ok(()) => {
                         let compared = found.mismatches();
+                        Box::pin(self.record_mixed_order(&compared.0)).await;
                         self.record_collations(|it| (it.objects, it.has_all_objects) = compared);
                         if let Some(mut problems) = found.problems() {
                             if problems.is_empty() {
