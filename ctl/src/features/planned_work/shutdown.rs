@@ -1,7 +1,5 @@
 //! `stop` and `start`: shut PostgreSQL down on every member, and bring it back.
 
-use std::time::Duration;
-
 use cluster_core::base::operation::OperationKind;
 use cluster_core::features::endpoint::state::setting::Endpoint;
 use cluster_core::features::planned_work::state::shutdown::Shutdown;
@@ -17,9 +15,6 @@ use crate::exit::{CliError, ExitKind};
 use crate::features::status::wait;
 use crate::output::{Report, confirm};
 use crate::request::requester;
-
-/// How long `start` waits for the endpoint. It covers one restart of keepalived.
-const ENDPOINT_LIMIT: Duration = Duration::from_secs(20);
 
 const PLAN: &str = "PostgreSQL is stopped on every member, the primary first. All sessions end, and \
     nothing starts again, even after a reboot, until `clusterctl start`.";
@@ -106,7 +101,7 @@ fn account(stop: &v1::Operation) -> String {
 /// Runs `start`.
 ///
 /// # Errors
-/// The request is refused or reaches no majority, or no primary accepts writes at the timeout.
+/// The request is refused or reaches no majority, or the primary or the endpoint is not ready at the timeout.
 pub async fn start(context: &Context, args: &WholeCluster) -> Result<(), CliError> {
     let deadline = Deadline::after(args.timeout);
     let message = v1::StartClusterRequest {
@@ -142,7 +137,7 @@ pub async fn start(context: &Context, args: &WholeCluster) -> Result<(), CliErro
     })
     .await?;
     if status.standby_cluster.is_none() {
-        await_endpoint(context, deadline.remaining().min(ENDPOINT_LIMIT)).await;
+        await_endpoint(context, deadline).await?;
     }
     match status.primary() {
         Some(name) => write(
@@ -153,19 +148,18 @@ pub async fn start(context: &Context, args: &WholeCluster) -> Result<(), CliErro
     }
 }
 
-/// The cluster runs by now, so an endpoint that is late is only a warning.
-async fn await_endpoint(context: &Context, limit: Duration) {
+async fn await_endpoint(context: &Context, deadline: Deadline) -> Result<(), CliError> {
     let poll = async || {
         let call = PoolersClient::get_endpoint;
         let status = Box::pin(context.client.read(v1::GetEndpointRequest {}, call)).await?;
         Ok(missing_part(&status).map_or(Progress::Done(()), Progress::Waiting))
     };
     let unfinished = |last: &str| {
-        format!("the endpoint is not ready ({last}); see `clusterctl endpoint status`")
+        format!(
+            "the cluster is running, but its endpoint is not ready ({last}); see `clusterctl endpoint status`"
+        )
     };
-    if let Err(error) = Box::pin(follow(Deadline::after(limit), poll, unfinished)).await {
-        eprintln!("clusterctl: warning: {}", error.message);
-    }
+    Box::pin(follow(deadline, poll, unfinished)).await
 }
 
 /// A pooler or a virtual IP address that clients cannot use yet.

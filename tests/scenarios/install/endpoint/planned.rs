@@ -4,6 +4,7 @@ use anyhow::{Context as _, Result, ensure};
 use cluster_tests::applications::Applications;
 use cluster_tests::{WAIT_TIMEOUT, wait_until};
 
+use super::access::fails_with;
 use super::{SHARED, Site, eventually, expect_errors};
 
 /// Runs `work`, and fails if any driver on any path has had an error.
@@ -100,6 +101,10 @@ fn stop_and_start(site: &Site, own: &str) -> Result<()> {
         }
         Ok(())
     })?;
+    let broken = &site.members[1];
+    broken.sh("systemctl mask --runtime clusterd-pooler")?;
+    fails_with(site.ctl("start --timeout 30s"), "endpoint is not ready")?;
+    broken.sh("systemctl unmask --runtime clusterd-pooler")?;
     site.ctl("start")?;
     site.vip_holder()?;
     eventually("the poolers serve", || {

@@ -25,7 +25,7 @@ impl Screen {
             ),
             None => archive.newest.as_ref().map_or_else(
                 || "no WAL from this primary is known to be archived yet".to_owned(),
-                |file| format!("WAL up to {file} is archived"),
+                |file| format!("the latest archived file is {file}"),
             ),
         };
         if let Some(error) = non_empty(&archive.failure) {
