@@ -8,6 +8,7 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use cluster_tests::{Cluster, ClusterBuilder, WAIT_TIMEOUT, native, wait_until};
 
+use crate::hosts::wait_sql;
 use crate::status::readiness::wait_check;
 
 const CHECK: &str = "collation-versions";
@@ -47,8 +48,15 @@ fn upgrade_icu(cluster: &mut Cluster, member: usize) -> Result<()> {
     cluster.members[member].kill_host()?;
     let quoted = |path: &Path| format!("bin_dir = \"{}\"", path.display());
     cluster.edit_config(member, &quoted(&bin), &quoted(&own))?;
+    rejoin(cluster, member)
+}
+
+/// Starts a standby. `wait_replicating` would not count one with a mismatch, which fails `/replica`.
+fn rejoin(cluster: &mut Cluster, member: usize) -> Result<()> {
     cluster.members[member].start()?;
-    cluster.wait_streaming(2, WAIT_TIMEOUT).map(drop)
+    let receiver = "SELECT status FROM pg_stat_wal_receiver";
+    wait_sql(cluster, member, receiver, "streaming")?;
+    cluster.ctl(&["wait", "--healthy"]).map(drop)
 }
 
 #[test]
@@ -95,8 +103,7 @@ fn l4_collation_mismatch_needs_permission_for_promotion() -> Result<()> {
     cluster.members[upgraded].start()?;
     let new = cluster.wait_other_primary(primary, 2 * WAIT_TIMEOUT)?;
     ensure!(new == other, "{} was promoted", names[new]);
-    cluster.members[primary].start()?;
-    cluster.wait_replicating(2 * WAIT_TIMEOUT)?;
+    rejoin(&mut cluster, primary)?;
 
     cluster.ctl(&["settings", "set", "accept_other_collations=true", "--yes"])?;
     wait_mismatch(&cluster, (upgraded, "9.8 "), false)?;
@@ -178,7 +185,7 @@ fn indexes_that_another_version_wrote_are_reported_after_a_failover_back() -> Re
     )?;
     upgrade_icu(&mut cluster, upgraded)?;
     cluster.ctl(&["settings", "set", "accept_other_collations=true", "--yes"])?;
-    cluster.ctl(&["wait", "--healthy"])?;
+    cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.ctl(&["switchover", "--to", &name, "--yes"])?;
     let databases = ["database postgres", "database shop"];
     for member in &cluster.members {
@@ -219,7 +226,7 @@ fn a_new_primary_compares_every_database() -> Result<()> {
     }
     let inspected = "SELECT (sessions > 0)::text FROM pg_stat_database WHERE datname = 'two'";
     for member in 0..3 {
-        crate::hosts::wait_sql(&cluster, member, inspected, "true")?;
+        wait_sql(&cluster, member, inspected, "true")?;
     }
     let mismatch = "CREATE COLLATION old (provider = icu, locale = 'sv', version = '1.0'); \
                     CREATE TABLE t (name text COLLATE old PRIMARY KEY)";

@@ -99,6 +99,7 @@ fn a_member_is_not_cloned_until_it_can_verify_its_source() -> Result<()> {
     let mut cluster = ClusterBuilder::new("unverified-clone").start()?;
     let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
     operator::require_tls(&cluster)?;
+    cluster.trust_own_authority()?;
     wait_verified_replication(&cluster, primary)?;
 
     let member = &mut cluster.members[(primary + 1) % 3];
