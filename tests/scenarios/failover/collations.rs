@@ -13,24 +13,35 @@ use crate::status::readiness::wait_check;
 
 const CHECK: &str = "collation-versions";
 
-/// The ICU function that returns a collation's version. The symbol name ends with the library
-/// version.
-const VERSION_SYMBOL: &[u8] = b"ucol_getVersion_";
+/// A function of ICU. Its symbol ends with the library's version.
+const SYMBOL: &[u8] = b"ucol_getVersion_";
 
-/// Creates a copy of `bin` whose server sees another ICU version.
-fn other_icu(bin: &Path, folder: &Path) -> Result<PathBuf> {
+/// C code that replaces functions of ICU. `@` stands for the library's version.
+const OTHER_VERSION: &str = "void ucol_getVersion_@(const void *it, unsigned char version[4]) {
+    version[0] = 9; version[1] = 8; version[2] = version[3] = 0;
+}";
+/// Sets `UCOL_CASE_FIRST` to `UCOL_UPPER_FIRST`.
+const OTHER_ORDER: &str = r#"#define _GNU_SOURCE
+#include <dlfcn.h>
+void *ucol_open_@(const char *locale, int *status) {
+    void *(*open)(const char *, int *) = dlsym(RTLD_NEXT, "ucol_open_@");
+    void (*set)(void *, int, int, int *) = dlsym(RTLD_NEXT, "ucol_setAttribute_@");
+    void *collator = open(locale, status);
+    set(collator, 2, 25, status);
+    return collator;
+}"#;
+
+/// Creates a copy of `bin` whose server uses ICU with this patch.
+fn other_icu(bin: &Path, folder: &Path, patch: &str) -> Result<PathBuf> {
     fs::create_dir_all(folder)?;
     let server = bin.join("postgres").canonicalize()?;
     let bytes = fs::read(&server)?;
-    let at = bytes
-        .windows(VERSION_SYMBOL.len())
-        .position(|it| it == VERSION_SYMBOL);
+    let at = bytes.windows(SYMBOL.len()).position(|it| it == SYMBOL);
     let name = &bytes[at.context("this PostgreSQL has no ICU")?..];
     let end = name.iter().position(|byte| *byte == 0).context("a name")?;
-    let name = std::str::from_utf8(&name[..end])?;
+    let version = std::str::from_utf8(&name[SYMBOL.len()..end])?;
     let source = folder.join("icu.c");
-    let text = "(const void *it, unsigned char version[4]) { version[0] = 9; version[1] = 8; version[2] = version[3] = 0; }";
-    fs::write(&source, format!("void {name}{text}\n"))?;
+    fs::write(&source, patch.replace('@', version))?;
     let library = folder.join("icu.so");
     let compiled = Command::new("cc")
         .args(["-shared", "-fPIC", "-o"])
@@ -41,10 +52,10 @@ fn other_icu(bin: &Path, folder: &Path) -> Result<PathBuf> {
     Ok(folder.to_owned())
 }
 
-/// Restarts a member's host with another ICU version.
-fn upgrade_icu(cluster: &mut Cluster, member: usize) -> Result<()> {
+/// Restarts a member's host with a patched ICU.
+fn upgrade_icu(cluster: &mut Cluster, member: usize, patch: &str) -> Result<()> {
     let bin = cluster.members[member].bin.clone();
-    let own = other_icu(&bin, &cluster.folder.join("other-icu"))?;
+    let own = other_icu(&bin, &cluster.folder.join("other-icu"), patch)?;
     cluster.members[member].kill_host()?;
     let quoted = |path: &Path| format!("bin_dir = \"{}\"", path.display());
     cluster.edit_config(member, &quoted(&bin), &quoted(&own))?;
@@ -69,7 +80,7 @@ fn l4_collation_mismatch_needs_permission_for_promotion() -> Result<()> {
         primary,
         "CREATE DATABASE shop TEMPLATE template0 LOCALE_PROVIDER icu ICU_LOCALE 'de'",
     )?;
-    upgrade_icu(&mut cluster, upgraded)?;
+    upgrade_icu(&mut cluster, upgraded, OTHER_VERSION)?;
 
     let wait_mismatch = |cluster: &Cluster, (member, version): (usize, &str), wanted: bool| {
         let what = format!("{} has a collation mismatch: {wanted}", names[member]);
@@ -183,7 +194,7 @@ fn indexes_that_another_version_wrote_are_reported_after_a_failover_back() -> Re
         first,
         "CREATE TABLE t (name text COLLATE \"sv-x-icu\" UNIQUE)",
     )?;
-    upgrade_icu(&mut cluster, upgraded)?;
+    upgrade_icu(&mut cluster, upgraded, OTHER_VERSION)?;
     cluster.ctl(&["settings", "set", "accept_other_collations=true", "--yes"])?;
     cluster.wait_replicating(WAIT_TIMEOUT)?;
     cluster.ctl(&["switchover", "--to", &name, "--yes"])?;
@@ -213,6 +224,36 @@ fn indexes_that_another_version_wrote_are_reported_after_a_failover_back() -> Re
     cluster.sql(new, "DROP DATABASE shop")?;
     cluster.members[upgraded].start()?;
     cluster.wait_replicating(2 * WAIT_TIMEOUT)?;
+    cluster.finish()
+}
+
+#[test]
+fn a_standby_that_sorts_differently_under_the_same_version_is_not_promoted() -> Result<()> {
+    let mut cluster = ClusterBuilder::new("sort-order").start()?;
+    let primary = cluster.wait_replicating(WAIT_TIMEOUT)?;
+    let patched = (primary + 1) % 3;
+    let name = cluster.members[patched].name.clone();
+    upgrade_icu(&mut cluster, patched, OTHER_ORDER)?;
+    for (create, used, drop) in [
+        (
+            "CREATE DATABASE shop TEMPLATE template0 LOCALE_PROVIDER icu ICU_LOCALE 'de'",
+            "sorts locale",
+            "DROP DATABASE shop",
+        ),
+        (
+            "CREATE TABLE t (name text COLLATE \"sv-x-icu\" UNIQUE)",
+            "sorts collation ICU sv",
+            "DROP TABLE t",
+        ),
+    ] {
+        cluster.sql(primary, create)?;
+        wait_check(&cluster, &name, CHECK, "warning", used)?;
+        let moved = cluster.ctl(&["switchover", "--to", &name, "--yes"]);
+        let refusal = format!("{:#}", moved.expect_err("its indexes would be wrong"));
+        ensure!(refusal.contains(used), "{refusal}");
+        cluster.sql(primary, drop)?;
+        wait_everywhere(&cluster, None)?;
+    }
     cluster.finish()
 }
 

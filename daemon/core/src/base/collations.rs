@@ -23,6 +23,9 @@ pub const MIXED: &str = " and ";
 #[serde(transparent)]
 pub struct Collations(pub BTreeMap<String, String>);
 
+/// For each locale and version on one host, a fingerprint of the order in which it sorts sample text.
+pub type SortOrders = BTreeMap<String, String>;
+
 /// The collation versions of the latest primary, as last seen by a member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PrimaryCollations {
@@ -30,6 +33,9 @@ pub struct PrimaryCollations {
     pub member: MemberName,
     /// The versions that the primary reported.
     pub collations: Collations,
+    /// The [`SortOrders`] that it has reported, the current one last.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub sort_orders: BTreeMap<String, Vec<String>>,
 }
 
 /// A collation in use whose version on this host is not the one that its database has recorded.
@@ -82,6 +88,8 @@ pub struct CollationFacts {
     pub objects: Vec<Mismatch>,
     /// Whether `objects` covers every database.
     pub has_all_objects: bool,
+    /// How this host sorts.
+    pub sort_orders: SortOrders,
     /// The versions of the last primary that reported them.
     pub of_primary: Option<PrimaryCollations>,
 }
@@ -91,9 +99,28 @@ impl CollationFacts {
         self.defaults.iter().flatten().chain(&self.objects)
     }
 
+    /// How this host's order differs, unless it `is_among` those of the primary for every locale.
+    fn other_order(&self, is_among: fn(&[String], &String) -> bool) -> Option<String> {
+        let primary = self.of_primary.as_ref()?;
+        let differs = |(name, own): &(&String, &String)| {
+            let theirs = primary.sort_orders.get(*name);
+            theirs.is_some_and(|theirs| !is_among(theirs, own))
+        };
+        let (name, _) = self.sort_orders.iter().find(differs)?;
+        Some(format!("sorts {name} differently from {}", primary.member))
+    }
+
     /// The result of the check `collation-versions`, or `None` if it is not known.
     pub fn check(&self) -> Option<CheckResult> {
         let Some(first) = self.mismatches().next() else {
+            if let Some(difference) = self.other_order(|theirs, own| theirs.last() == Some(own)) {
+                let remedy = "install the same locale and library packages on every host. If the \
+                    primary's have changed, run `REINDEX DATABASE` in each database afterwards";
+                return Some(CheckResult::failed(
+                    format!("this host {difference}"),
+                    remedy,
+                ));
+            }
             let is_complete = self.defaults.is_some() && self.has_all_objects;
             return is_complete.then_some(CheckResult::Passed);
         };
@@ -119,11 +146,16 @@ impl CollationFacts {
         let PrimaryCollations {
             member: primary,
             collations: Collations(versions),
+            ..
         } = self.of_primary.as_ref()?;
-        if primary == member || versions.is_empty() {
+        if primary == member {
             return None;
         }
-        let cause = if self.defaults.is_none() {
+        let cause = if let Some(difference) = self.other_order(<[String]>::contains) {
+            format!("{difference}: text indexes would be corrupt")
+        } else if versions.is_empty() {
+            return None;
+        } else if self.defaults.is_none() {
             "has not compared its collation versions yet, which needs a running server".to_owned()
         } else {
             let was_right = |it: &&Mismatch| versions.get(&it.locale) == Some(&it.recorded);

@@ -5,13 +5,14 @@
 
 mod catalog;
 mod files;
+mod order;
 mod usability;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_core::base::collations::{Collations, Mismatch};
+use cluster_core::base::collations::{Collations, Mismatch, SortOrders};
 use cluster_core::features::status::host::DependencyIndex;
 use tokio::time::Instant;
 
@@ -20,6 +21,7 @@ use crate::yielding::{RAW_DATABASE_NAME, TESTABLE_DATABASES};
 use crate::{ConfigFiles, Error, Sessions, limits};
 use catalog::Dependency;
 use files::{LibraryPath, Stamps};
+use order::SortOrder;
 use usability::Test;
 
 /// DROP DATABASE and CREATE DATABASE wait five seconds for other sessions to leave.
@@ -244,6 +246,16 @@ impl Dependencies {
         Some(Collations(versions.collect())).filter(|found| !found.0.is_empty())
     }
 
+    /// How the locales and collations in use sort.
+    pub fn sort_orders(&self) -> SortOrders {
+        let orders = self.tests.iter().filter_map(|(dependency, test)| {
+            let order = test.order.as_ref()?;
+            let name = format!("{dependency} ({})", order.conditions);
+            Some((name, order.fingerprint.clone()))
+        });
+        orders.collect()
+    }
+
     /// The collations whose version on this host is not the recorded one, and whether all were compared.
     pub fn mismatches(&self) -> (Vec<Mismatch>, bool) {
         let (mut found, mut is_complete) = (Vec::new(), true);
@@ -432,9 +444,13 @@ impl Dependencies {
             .tests
             .entry(Dependency::Locale(database.locale.clone()))
             .or_default();
+        let is_due = !test.is_current;
         let Some(session) = test.record(login)? else {
             return Ok(());
         };
+        if is_due && self.sessions.binaries.major().reports_collation_versions() {
+            test.order = SortOrder::of(&session, None).await?;
+        }
         let (mut uses, mut recorded) = (BTreeMap::new(), BTreeMap::new());
         for row in session.query(SESSION_LIMIT, catalog::USED, &[]).await? {
             let text = |index: usize| row.get::<_, Option<Text>>(index).map(|it| it.0);

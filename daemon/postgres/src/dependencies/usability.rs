@@ -3,6 +3,7 @@
 use postgres_protocol::escape::escape_literal;
 
 use super::SESSION_LIMIT;
+use super::order::SortOrder;
 use crate::Error;
 use crate::session::Session;
 
@@ -18,6 +19,7 @@ pub(super) struct Test {
     pub version: Option<String>,
     /// Whether `version` is that of the running server.
     pub is_compared: bool,
+    pub order: Option<SortOrder>,
     pub lost_sessions: u8,
 }
 
@@ -45,7 +47,10 @@ impl Test {
                 .await,
         )?;
         self.version = row.and_then(|row| row.get(0));
-        self.is_compared = true;
+        (self.is_compared, self.order) = (true, None);
+        if self.version.is_some() {
+            self.order = SortOrder::of(session, Some(collation)).await?;
+        }
         Ok(())
     }
 

@@ -74,6 +74,16 @@ pub fn updated_collations(
     for reported in of_objects.chain([of_defaults]) {
         collations.0.extend(reported.0.clone());
     }
-    let member = member.clone();
-    Some(PrimaryCollations { member, collations }).filter(|latest| Some(latest) != known)
+    let mut sort_orders = earlier.map(|it| it.sort_orders.clone()).unwrap_or_default();
+    for (name, order) in health.status.host.iter().flat_map(|it| &it.sort_orders) {
+        let orders = sort_orders.entry(name.clone()).or_default();
+        orders.retain(|it| it != order);
+        orders.push(order.clone());
+    }
+    let latest = PrimaryCollations {
+        member: member.clone(),
+        collations,
+        sort_orders,
+    };
+    Some(latest).filter(|latest| Some(latest) != known)
 }

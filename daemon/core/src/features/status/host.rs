@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::collations::Collations;
+use crate::base::collations::{Collations, SortOrders};
 use crate::features::sites::state::FileSettings;
 
 /// For each dependency of the databases: its checksum, and the OID of the first database that has it.
@@ -21,6 +21,9 @@ pub struct HostFacts {
     /// The versions of the collations that columns, indexes and other objects use.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub collations: Option<Collations>,
+    /// How the locales and collations in use sort.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub sort_orders: SortOrders,
     /// Set on a member that follows no other's index, such as the primary or the standby leader.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dependencies: Option<DependencyIndex>,

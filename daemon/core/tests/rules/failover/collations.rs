@@ -21,6 +21,7 @@ fn of(member: &str, pairs: &[(&str, &str)]) -> PrimaryCollations {
     PrimaryCollations {
         member: name(member),
         collations: versions(pairs),
+        sort_orders: [].into(),
     }
 }
 
@@ -81,7 +82,7 @@ fn compared(defaults: Vec<Mismatch>, objects: Vec<Mismatch>) -> CollationFacts {
         defaults: Some(defaults),
         objects,
         has_all_objects: true,
-        of_primary: None,
+        ..CollationFacts::default()
     }
 }
 
@@ -111,6 +112,34 @@ fn a_mismatch_prevents_a_promotion_only_if_the_primary_matched() {
     }
     let matching = compared(vec![], vec![]);
     assert_eq!(blocker(&matching, "b", &[("ICU de", "9")]), None);
+}
+
+#[test]
+fn only_an_order_that_the_primary_never_had_prevents_a_promotion() {
+    let sorting = |order: &str| [("locale de".to_owned(), order.to_owned())].into();
+    let mut known = of("a", &[]);
+    for order in ["old", "new"] {
+        let mut fixture = reporting(&[]);
+        let host = &mut fixture.report("a").health.status.host;
+        host.get_or_insert_default().sort_orders = sorting(order);
+        known = updated(&known, &fixture).expect("the order is new");
+        assert_eq!(updated(&known, &fixture), None);
+    }
+    for (order, passes, is_eligible) in [
+        ("new", true, true),
+        ("old", false, true),
+        ("other", false, false),
+    ] {
+        let mut facts = compared(vec![], vec![]);
+        (facts.sort_orders, facts.of_primary) = (sorting(order), Some(known.clone()));
+        assert_eq!(
+            facts.check() == Some(CheckResult::Passed),
+            passes,
+            "{order}"
+        );
+        let blocker = facts.promotion_blocker(&name("b"));
+        assert_eq!(blocker.is_none(), is_eligible, "{order}");
+    }
 }
 
 #[test]

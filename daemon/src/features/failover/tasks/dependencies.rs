@@ -76,13 +76,17 @@ impl BackgroundTasks {
                     Ok(()) => {
                         let compared = found.mismatches();
                         Box::pin(self.record_mixed_order(&compared.0)).await;
-                        self.record_collations(|it| (it.objects, it.has_all_objects) = compared);
+                        self.record_collations(|it| {
+                            (it.objects, it.has_all_objects) = compared;
+                            it.sort_orders = found.sort_orders();
+                        });
                         if let Some(mut problems) = found.problems() {
                             if problems.is_empty() {
                                 problems = omitted.problems(&self.configured_libraries());
                             }
                             self.findings.edit_host(|host| {
                                 host.collations = found.collations();
+                                host.sort_orders = found.sort_orders();
                                 host.dependencies = index.is_none().then(|| found.index());
                             });
                             self.report_dependencies(&problems, &found.uninspected());
