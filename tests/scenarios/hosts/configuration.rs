@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use cluster_tests::{ClusterBuilder, WAIT_TIMEOUT, wait_until};
 
-use super::{set, shell, wait_sql, wait_status};
+use super::{refused, set, shell, wait_sql, wait_status};
 
 #[test]
 fn initdb_choices_and_stock_timeouts_survive_a_failover() -> Result<()> {
@@ -114,6 +114,8 @@ fn a_configuration_that_would_not_start_is_reported_while_the_server_runs() -> R
         std::fs::write(&auto_conf, content)?;
         wait_status(&cluster, reason, true)?;
     }
+    std::fs::write(&auto_conf, "timezone = 'US/Gone'")?;
+    refused(&cluster, &["restart", &member.name, "--yes"], "US/Gone")?;
     // Neither a managed parameter, which is removed, nor LATIN1 text prevents a start.
     std::fs::write(&auto_conf, b"port = 'x'\napp.name = 'caf\xe9'\n")?;
     shell(member, "chmod 755 \"$PGDATA\"")?;

@@ -351,10 +351,17 @@ fn a_failed_fallback_ends_the_rolling_restart() -> Result<()> {
     let auto_conf = cluster.members[standby]
         .data_dir()
         .join("postgresql.auto.conf");
-    std::fs::write(&auto_conf, "shared_preload_libraries = 'uninstalled'\n")?;
-    let roll = cluster.ctl(&["restart", "--pending", "--yes", "--timeout", "90s"]);
-    let output = format!("{:#}", roll.expect_err("the standby cannot start"));
-    ensure!(output.contains("uninstalled"), "{output}");
+    // Only a real start allocates the memory.
+    for (line, cause, keeps_running) in [
+        ("shared_preload_libraries = 'gone'", "\"gone\"", true),
+        ("shared_buffers = 7TB", "shared memory", false),
+    ] {
+        std::fs::write(&auto_conf, line)?;
+        let roll = cluster.ctl(&["restart", "--pending", "--yes", "--timeout", "90s"]);
+        let output = format!("{:#}", roll.expect_err("the standby cannot start"));
+        ensure!(output.contains(cause), "{output}");
+        ensure!(cluster.sql(standby, "SELECT 'up'").is_ok() == keeps_running);
+    }
     std::fs::write(&auto_conf, "")?;
     cluster.ctl(&["settings", "rollback", "0"])?;
     cluster.wait_replicating(WAIT_TIMEOUT)?;

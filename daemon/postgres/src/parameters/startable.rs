@@ -16,12 +16,25 @@ use super::start_check::StartCheck;
 
 /// `postgres` is run at least this often, for changes that the fingerprint does not cover.
 const MAX_AGE: Duration = Duration::from_secs(300);
+/// These change with any package of dpkg or RPM, which may be that of a time zone or a locale.
+const PACKAGE_DATABASES: [&str; 2] = ["/var/lib/dpkg/status", "/var/lib/rpm/rpmdb.sqlite"];
 
 /// The configuration that last passed. Testing it again costs only a few `stat` calls.
 #[derive(Debug, Default)]
 pub struct LastPassed(Option<(String, Instant)>);
 
 impl Postgres {
+    /// PostgreSQL's own objection to the current configuration, if it has one.
+    ///
+    /// # Errors
+    /// The check could not be completed.
+    pub async fn config_problem(&self) -> Result<Option<String>, Error> {
+        let config = self.config().clone();
+        let check = blocking(move || config.start_check(&config.inputs())).await??;
+        let _lock = self.inner.validating.lock().await;
+        check.config_problem().await
+    }
+
     /// Why a restart of the running server would fail or lock clients out, if it would.
     ///
     /// # Errors
@@ -112,6 +125,7 @@ impl ConfigFiles {
 fn fingerprint(check: &StartCheck) -> String {
     let installed = ["postgres", "../lib", "../lib/postgresql"];
     let mut paths: Vec<PathBuf> = installed.map(|name| check.bin_dir.join(name)).into();
+    paths.extend(PACKAGE_DATABASES.map(PathBuf::from));
     paths.extend(check.tls_files().into_iter().map(|(_, path)| path));
     let effective = check.effective();
     let lists = [

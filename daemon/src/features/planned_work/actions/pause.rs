@@ -263,6 +263,11 @@ impl ActionExecutor {
             wait.limit.as_secs(),
             oldest.pid
         );
+        self.fail_request(id, why).await
+    }
+
+    /// Ends a request, and with it the running action.
+    pub(super) async fn fail_request<T>(&self, id: RequestId, why: String) -> Result<T, Error> {
         let outcome = RequestOutcome::Failed { why };
         self.propose_command(Command::End {
             id: id.clone(),

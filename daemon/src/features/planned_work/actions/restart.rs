@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_core::{ClusterState, Epoch, RequestKind};
+use cluster_core::features::settings::secrets::mask_message;
+use cluster_core::{ClusterState, Epoch, RequestId, RequestKind};
 use cluster_postgres::StopMode;
 use tokio::time::Instant;
 
@@ -18,6 +19,19 @@ const CHECKPOINT_LIMIT: Duration = Duration::from_secs(240);
 const STOP_LIMIT: Duration = Duration::from_secs(30);
 
 impl ActionExecutor {
+    /// Fails a requested restart before anything is stopped, if PostgreSQL rejects its configuration.
+    pub(crate) async fn require_startable(&self, request: &RequestId) -> Result<(), Error> {
+        // A server that cannot be tested may need the restart all the more.
+        let Ok(Some(problem)) = Box::pin(self.postgres.config_problem()).await else {
+            return Ok(());
+        };
+        let why = format!(
+            "PostgreSQL would not start again, and was left running: {}",
+            mask_message(&problem)
+        );
+        self.fail_request(request.clone(), why).await
+    }
+
     /// Pauses the poolers and shuts the primary of `epoch` down cleanly. `state` is the one in which
     /// the restart was decided, so its request is still open there.
     pub(crate) async fn shut_down(&self, epoch: Epoch, state: &ClusterState) -> Result<(), Error> {
@@ -26,6 +40,9 @@ impl ActionExecutor {
         };
         let mut open = state.open_requests().into_iter();
         let request = open.find(|request| request.kind == restart);
+        if let Some(request) = request {
+            self.require_startable(&request.id).await?;
+        }
         let wait = self.begin_wait(request);
         self.await_transactions(&wait).await?;
         self.prepare_shutdown().await;
