@@ -37,6 +37,8 @@ struct Resources {
     cpus: u64,
     /// Free bytes on the volume of the WAL.
     disk: u64,
+    /// Free bytes in `/dev/shm`, which a container's runtime may limit to 64 MB.
+    dynamic_shared: u64,
 }
 
 impl Resources {
@@ -46,10 +48,12 @@ impl Resources {
         let unknown = || CliError::unexpected("could not read the memory size in /proc/meminfo");
         let cpus = std::thread::available_parallelism().map_err(CliError::unexpected)?;
         let wal_dir = postgres.wal_dir.as_deref().unwrap_or(&postgres.data_dir);
+        let available = |path: &Path| disk_space::available([path]).map_err(CliError::unexpected);
         let mut found = Resources {
             memory: memory.ok_or_else(unknown)?,
             cpus: cpus.get() as u64,
-            disk: disk_space::available([wal_dir]).map_err(CliError::unexpected)?,
+            disk: available(wal_dir)?,
+            dynamic_shared: available(Path::new("/dev/shm"))?,
         };
         // An absent limit is `infinity`.
         for unit in ["system.slice", systemd::GUARD]
@@ -71,7 +75,11 @@ impl Resources {
 
     /// The values for a host that runs only this database.
     fn parameters(self, connections: u64, wal_segment: u64) -> Parameters {
-        let Resources { memory, cpus, disk } = self;
+        let (memory, cpus, disk) = (self.memory, self.cpus, self.disk);
+        let per_statement = (cpus / 2).min(4);
+        // A parallel hash join keeps twice `work_mem` in `/dev/shm` for each of its processes, and a
+        // statement may have two such joins.
+        let for_joins = self.dynamic_shared / 4 / (per_statement + 1);
         let sizes = [
             // The manual's starting point. The kernel's cache gets most of the rest.
             ("shared_buffers", (memory / 4).max(16 * MB)),
@@ -79,14 +87,18 @@ impl Resources {
             // Each of the three autovacuum workers may use this much.
             ("maintenance_work_mem", (memory / 16).clamp(16 * MB, 2 * GB)),
             // A hash table may be twice as large, so one in every session fills another quarter.
-            ("work_mem", (memory / 8 / connections).clamp(MB, 256 * MB)),
+            (
+                "work_mem",
+                (memory / 8 / connections)
+                    .min(for_joins)
+                    .clamp(MB, 256 * MB),
+            ),
             // More WAL between checkpoints prolongs crash recovery.
             (
                 "max_wal_size",
                 (disk / 16).clamp(256 * MB, 8 * GB).max(16 * wal_segment),
             ),
         ];
-        let per_statement = (cpus / 2).min(4);
         let counts = [
             ("max_parallel_workers", cpus.min(1024)),
             ("max_parallel_workers_per_gather", per_statement),
@@ -269,7 +281,21 @@ mod tests {
     use super::*;
 
     fn host(memory: u64, cpus: u64, disk: u64) -> Resources {
-        Resources { memory, cpus, disk }
+        Resources {
+            memory,
+            cpus,
+            disk,
+            dynamic_shared: memory / 2,
+        }
+    }
+
+    #[test]
+    fn parallel_joins_fit_in_a_small_dev_shm() {
+        let container = Resources {
+            dynamic_shared: 64 * MB,
+            ..host(24 * GB, 2, 500 * GB)
+        };
+        assert_eq!(container.parameters(100, 4 * MB)["work_mem"], "8MB");
     }
 
     #[test]
