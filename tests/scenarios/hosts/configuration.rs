@@ -116,6 +116,9 @@ fn a_configuration_that_would_not_start_is_reported_while_the_server_runs() -> R
     }
     std::fs::write(&auto_conf, "timezone = 'US/Gone'")?;
     refused(&cluster, &["restart", &member.name, "--yes"], "US/Gone")?;
+    let plan = cluster.ctl(&["switchover", "--dry-run"]);
+    let plan = plan.unwrap_or_else(|error| format!("{error:#}"));
+    ensure!(plan.contains("would not start again"), "{plan}");
     // Neither a managed parameter, which is removed, nor LATIN1 text prevents a start.
     std::fs::write(&auto_conf, b"port = 'x'\napp.name = 'caf\xe9'\n")?;
     shell(member, "chmod 755 \"$PGDATA\"")?;

@@ -1,5 +1,6 @@
 //! Builds the `GetStatus` reply and the notes of a dry run from the local status.
 
+use cluster_core::base::finding::Code;
 use cluster_core::base::lease::BootTime;
 use cluster_core::base::operation::{Operation, OperationKind};
 use cluster_core::base::text::shortened;
@@ -274,6 +275,15 @@ pub fn notes(
     }
     for facts in topology::members(local_status, now) {
         if let Some(PostgresStatus::Primary(primary)) = facts.report.map(|r| &r.postgres) {
+            if facts
+                .report
+                .is_some_and(|it| it.health.fails(Code::StartableConfig))
+            {
+                notes.push(format!(
+                    "{} would not start again as a standby; see `clusterctl status`",
+                    facts.name
+                ));
+            }
             if primary.prepared_transactions > 0 {
                 notes.push(format!(
                     "{} prepared transactions",
