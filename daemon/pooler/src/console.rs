@@ -257,8 +257,15 @@ impl Session {
     pub(crate) async fn usage(&self) -> Result<PoolUsage, Error> {
         let mut pools = self.rows("SHOW POOLS").await?;
         pools.retain(|row| !matches!(row.get("database"), Some(ADMIN | AUTH_DATABASE)));
+        let active_clients = sum(&pools, "cl_active");
+        // A limit of 0 means none.
+        let is_full = |database: &Row| {
+            let number = |column| sum(std::slice::from_ref(database), column);
+            (1..=number("current_client_connections")).contains(&number("max_client_connections"))
+        };
         Ok(PoolUsage {
-            active_clients: sum(&pools, "cl_active"),
+            active_clients,
+            is_full: active_clients > 0 && self.databases().await?.iter().any(is_full),
             waiting_clients: sum(&pools, "cl_waiting"),
             active_servers: sum(&pools, "sv_active"),
             idle_servers: sum(&pools, "sv_idle").saturating_add(sum(&pools, "sv_used")),

@@ -120,6 +120,28 @@ fn connect_all<'a>(site: &'a Site, dsns: &[String]) -> Result<Vec<Client<'a>>> {
     dsns.iter().map(|dsn| Client::connect(site, dsn)).collect()
 }
 
+fn check_full_pooler_is_reported(site: &Site, dsn: &str) -> Result<()> {
+    let wait_reported = |wanted: bool| {
+        eventually("the status follows the pooler's clients", || {
+            let status = site.ctl("status")?;
+            ensure!(
+                status.contains("admits no more clients") == wanted,
+                "{status}"
+            );
+            Ok(())
+        })
+    };
+    site.application.sh(&format!(
+        "for _ in $(seq 100); do
+           (sleep 601 | PGPASSWORD={} psql -X '{dsn}') >/dev/null 2>&1 </dev/null &
+         done",
+        site.password
+    ))?;
+    wait_reported(true)?;
+    site.application.sh("pkill -xf 'sleep 601'")?;
+    wait_reported(false)
+}
+
 /// One pooler can use most of the server's 100 connections. A client that finds none gets an error
 /// before `psql` gives up, which is sooner than a client that waits for a primary does.
 fn check_capacity(site: &Site, dsns: &[String]) -> Result<()> {
@@ -134,6 +156,7 @@ fn check_capacity(site: &Site, dsns: &[String]) -> Result<()> {
     for dsn in dsns {
         fails_with(pgbench(dsn, 101), "max_db_client_connections")?;
     }
+    check_full_pooler_is_reported(site, &dsns[0])?;
     let clients = connect_all(site, dsns)?;
     site.sql("ALTER ROLE app CONNECTION LIMIT 2")?;
     for dsn in dsns {

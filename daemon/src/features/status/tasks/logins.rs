@@ -110,6 +110,15 @@ impl BackgroundTasks {
                 self.findings.forget_check(Code::ConnectionSlots);
                 continue;
             }
+            let pooler = self.findings.health().endpoint.pooler;
+            if pooler.and_then(|it| it.usage).is_some_and(|it| it.is_full) {
+                let result = CheckResult::failed(
+                    "the pooler admits no more clients to a database",
+                    "end idle sessions, use transaction pooling, or raise `parameters.max_connections` or the pool size",
+                );
+                self.findings.set_check(Code::ConnectionSlots, Some(result));
+                continue;
+            }
             // `sql-access` reports an error.
             if let Ok(used) = self.postgres.sessions().exhausting_connections().await {
                 let result = used.map(|used| {

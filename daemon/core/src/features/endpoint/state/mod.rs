@@ -48,6 +48,9 @@ pub struct PoolUsage {
     pub idle_servers: u32,
     /// For how long the first waiting client has waited.
     pub longest_wait_seconds: u32,
+    /// Whether a database has as many clients as the pooler admits.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_full: bool,
 }
 
 /// The virtual IP addresses on one database host.
