@@ -41,6 +41,8 @@ pub(super) fn check_logins(site: &Site) -> Result<()> {
     }
     // PostgreSQL ignores a certificate that no rule requires, but PgBouncer verifies it.
     site.ctl("tls issue reporting --role viewer --out /srv/shared/client")?;
+    site.application
+        .sh("chown -R postgres /srv/shared/client")?;
     let certificate = "sslcert=/srv/shared/client/client.crt sslkey=/srv/shared/client/client.key";
     assert_eq!(site.query(certificate, "SELECT current_user")?, "app");
     site.sql(
