@@ -254,6 +254,29 @@ fn a_standby_that_sorts_differently_under_the_same_version_is_not_promoted() -> 
         cluster.sql(primary, drop)?;
         wait_everywhere(&cluster, None)?;
     }
+
+    // Its priority does not help it just after a start either.
+    cluster.sql(
+        primary,
+        "CREATE TABLE t (name text COLLATE \"sv-x-icu\" UNIQUE)",
+    )?;
+    wait_check(&cluster, &name, CHECK, "warning", "sorts collation")?;
+    cluster.ctl(&[
+        "settings",
+        "set",
+        "failover_priority=9",
+        "--member",
+        &name,
+        "--yes",
+    ])?;
+    cluster.members[patched].kill_daemon()?;
+    cluster.members[primary].kill_host()?;
+    cluster.members[patched].start()?;
+    let new = cluster.wait_other_primary(primary, 2 * WAIT_TIMEOUT)?;
+    ensure!(new != patched, "{name} was promoted");
+    cluster.members[primary].start()?;
+    cluster.sql(new, "DROP TABLE t")?;
+    wait_everywhere(&cluster, None)?;
     cluster.finish()
 }
 

@@ -88,8 +88,8 @@ pub struct CollationFacts {
     pub objects: Vec<Mismatch>,
     /// Whether `objects` covers every database.
     pub has_all_objects: bool,
-    /// How this host sorts.
-    pub sort_orders: SortOrders,
+    /// How this host sorts. `None` until the running server has been asked.
+    pub sort_orders: Option<SortOrders>,
     /// The versions of the last primary that reported them.
     pub of_primary: Option<PrimaryCollations>,
 }
@@ -106,8 +106,14 @@ impl CollationFacts {
             let theirs = primary.sort_orders.get(*name);
             theirs.is_some_and(|theirs| !is_among(theirs, own))
         };
-        let (name, _) = self.sort_orders.iter().find(differs)?;
+        let (name, _) = self.sort_orders.iter().flatten().find(differs)?;
         Some(format!("sorts {name} differently from {}", primary.member))
+    }
+
+    /// Whether a promotion waits for this host to sort the samples.
+    pub fn lacks_sort_orders(&self) -> bool {
+        let is_needed = |primary: &PrimaryCollations| !primary.sort_orders.is_empty();
+        self.sort_orders.is_none() && self.of_primary.as_ref().is_some_and(is_needed)
     }
 
     /// The result of the check `collation-versions`, or `None` if it is not known.
@@ -121,7 +127,8 @@ impl CollationFacts {
                     remedy,
                 ));
             }
-            let is_complete = self.defaults.is_some() && self.has_all_objects;
+            let is_complete =
+                self.defaults.is_some() && self.has_all_objects && !self.lacks_sort_orders();
             return is_complete.then_some(CheckResult::Passed);
         };
         let mut users = BTreeMap::<_, BTreeSet<&str>>::new();
@@ -153,9 +160,7 @@ impl CollationFacts {
         }
         let cause = if let Some(difference) = self.other_order(<[String]>::contains) {
             format!("{difference}: text indexes would be corrupt")
-        } else if versions.is_empty() {
-            return None;
-        } else if self.defaults.is_none() {
+        } else if self.lacks_sort_orders() || self.defaults.is_none() && !versions.is_empty() {
             "has not compared its collation versions yet, which needs a running server".to_owned()
         } else {
             let was_right = |it: &&Mismatch| versions.get(&it.locale) == Some(&it.recorded);

@@ -21,7 +21,6 @@ use crate::yielding::{RAW_DATABASE_NAME, TESTABLE_DATABASES};
 use crate::{ConfigFiles, Error, Sessions, limits};
 use catalog::Dependency;
 use files::{LibraryPath, Stamps};
-use order::SortOrder;
 use usability::Test;
 
 /// DROP DATABASE and CREATE DATABASE wait five seconds for other sessions to leave.
@@ -260,6 +259,8 @@ impl Dependencies {
     pub fn mismatches(&self) -> (Vec<Mismatch>, bool) {
         let (mut found, mut is_complete) = (Vec::new(), true);
         for database in self.databases.values() {
+            let default = self.tests.get(&Dependency::Locale(database.locale.clone()));
+            is_complete &= default.is_some_and(|test| test.is_compared);
             is_complete &= database.inspected_at.is_some() && !database.is_outdated;
             for (collation, (locale, recorded)) in &database.recorded {
                 let test = self.tests.get(&Dependency::Collation(locale.clone()));
@@ -445,12 +446,15 @@ impl Dependencies {
             .entry(Dependency::Locale(database.locale.clone()))
             .or_default();
         let is_due = !test.is_current;
-        let Some(session) = test.record(login)? else {
+        let session = test.record(login)?;
+        if is_due {
+            let has_version = self.sessions.binaries.major().reports_collation_versions();
+            test.sort_samples(session.as_ref().filter(|_| has_version), None)
+                .await?;
+        }
+        let Some(session) = session else {
             return Ok(());
         };
-        if is_due && self.sessions.binaries.major().reports_collation_versions() {
-            test.order = SortOrder::of(&session, None).await?;
-        }
         let (mut uses, mut recorded) = (BTreeMap::new(), BTreeMap::new());
         for row in session.query(SESSION_LIMIT, catalog::USED, &[]).await? {
             let text = |index: usize| row.get::<_, Option<Text>>(index).map(|it| it.0);

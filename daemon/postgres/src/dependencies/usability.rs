@@ -17,7 +17,7 @@ pub(super) struct Test {
     pub failure: Option<String>,
     /// The version of a collation.
     pub version: Option<String>,
-    /// Whether `version` is that of the running server.
+    /// Whether `version` and `order` are those of the running server.
     pub is_compared: bool,
     pub order: Option<SortOrder>,
     pub lost_sessions: u8,
@@ -47,10 +47,23 @@ impl Test {
                 .await,
         )?;
         self.version = row.and_then(|row| row.get(0));
-        (self.is_compared, self.order) = (true, None);
-        if self.version.is_some() {
-            self.order = SortOrder::of(session, Some(collation)).await?;
-        }
+        let sorter = self.version.as_ref().map(|_| session);
+        self.sort_samples(sorter, Some(collation)).await
+    }
+
+    /// Completes the test of a collation, or of the database's default. It has no order without a `session`.
+    pub async fn sort_samples(
+        &mut self,
+        session: Option<&Session>,
+        collation: Option<&str>,
+    ) -> Result<(), Error> {
+        // A failed or canceled query leaves the test due.
+        self.is_current = false;
+        self.order = match session {
+            Some(session) => SortOrder::of(session, collation).await?,
+            None => None,
+        };
+        (self.is_current, self.is_compared) = (true, true);
         Ok(())
     }
 

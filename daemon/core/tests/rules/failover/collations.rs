@@ -131,7 +131,7 @@ fn only_an_order_that_the_primary_never_had_prevents_a_promotion() {
         ("other", false, false),
     ] {
         let mut facts = compared(vec![], vec![]);
-        (facts.sort_orders, facts.of_primary) = (sorting(order), Some(known.clone()));
+        (facts.sort_orders, facts.of_primary) = (Some(sorting(order)), Some(known.clone()));
         assert_eq!(
             facts.check() == Some(CheckResult::Passed),
             passes,
@@ -140,6 +140,19 @@ fn only_an_order_that_the_primary_never_had_prevents_a_promotion() {
         let blocker = facts.promotion_blocker(&name("b"));
         assert_eq!(blocker.is_none(), is_eligible, "{order}");
     }
+}
+
+#[test]
+fn an_unknown_order_prevents_a_promotion_if_the_primary_has_one() {
+    let (mut facts, mut known) = (compared(vec![], vec![]), of("a", &[]));
+    facts.of_primary = Some(known.clone());
+    assert_eq!(facts.promotion_blocker(&name("b")), None);
+    known.sort_orders = [("locale de".to_owned(), vec!["old".to_owned()])].into();
+    facts.of_primary = Some(known);
+    assert_eq!(facts.check(), None);
+    let blocker = facts.promotion_blocker(&name("b"));
+    assert!(blocker.is_some_and(|it| it.contains("has not compared")));
+    assert_eq!(facts.promotion_blocker(&name("a")), None);
 }
 
 #[test]

@@ -57,14 +57,21 @@ impl BackgroundTasks {
         self.findings
             .require_check(Code::DatabaseDependencies, CHECK_INTERVAL);
         let mut found = Dependencies::new(self.postgres.sessions());
-        let (mut tested, mut omitted) = (None, OmittedLibraries::default());
+        let mut tested: Option<(bool, u64)> = None;
+        let mut omitted = OmittedLibraries::default();
         loop {
             let running = server(&self.postgres_status.borrow());
             if let Some((_, started_unix_ms)) = running {
                 omitted.observe(started_unix_ms, self.postgres.config().omitted_libraries());
+                if tested.is_some_and(|(_, earlier)| earlier != started_unix_ms) {
+                    self.record_collations(|it| it.sort_orders = None);
+                }
             }
             let mut pause = RETRY_INTERVAL;
-            if let Some((is_primary, _)) = running.filter(|_| !self.is_primary_moving()) {
+            let is_awaited = self.findings.collation_facts().lacks_sort_orders();
+            if let Some((is_primary, _)) =
+                running.filter(|_| is_awaited || !self.is_primary_moving())
+            {
                 if std::mem::replace(&mut tested, running) != running {
                     found.server_changed(is_primary);
                 }
@@ -78,7 +85,7 @@ impl BackgroundTasks {
                         Box::pin(self.record_mixed_order(&compared.0)).await;
                         self.record_collations(|it| {
                             (it.objects, it.has_all_objects) = compared;
-                            it.sort_orders = found.sort_orders();
+                            it.sort_orders = Some(found.sort_orders());
                         });
                         if let Some(mut problems) = found.problems() {
                             if problems.is_empty() {
