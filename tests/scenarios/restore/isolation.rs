@@ -68,6 +68,22 @@ fn standalone_restore_ignores_old_config_and_stays_isolated() -> Result<()> {
 }
 
 #[test]
+fn a_standalone_copy_preloads_only_what_its_extensions_need() -> Result<()> {
+    let libraries = "parameters.shared_preload_libraries = \"auto_explain,pg_stat_statements\"";
+    let site = Site::backed_up(ClusterBuilder::new("copy-libraries").setting(libraries))?;
+    site.sql("CREATE EXTENSION pg_stat_statements")?;
+    site.0.wait_archived()?;
+    let loaded = "SELECT current_setting('shared_preload_libraries') FROM pg_stat_statements_info";
+    assert_eq!(site.restored(&["--latest"], loaded)?, "pg_stat_statements");
+    let none = ["--parameter", "shared_preload_libraries=auto_explain"];
+    assert_eq!(
+        site.restored(&none, "SHOW shared_preload_libraries")?,
+        "auto_explain"
+    );
+    site.0.finish()
+}
+
+#[test]
 fn an_adopted_database_with_tls_is_verified_and_restored() -> Result<()> {
     let site = Site::start(
         ClusterBuilder::new("adopted-restore")

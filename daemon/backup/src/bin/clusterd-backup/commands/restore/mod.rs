@@ -2,6 +2,7 @@
 
 mod destination;
 mod flags;
+mod libraries;
 mod replay;
 mod unarchived;
 

@@ -12,6 +12,7 @@ use cluster_host::installation;
 
 use super::destination::{Destination, Replay, is_recovering};
 use super::flags::Flags;
+use super::libraries;
 use crate::recovery::{self, AtTarget, Prepared, Recovery};
 
 pub async fn recover(
@@ -35,7 +36,11 @@ pub async fn recover(
     };
     let mut recovery = prepared.recovery(data, &flags.repository, &flags.unlock, at_target)?;
     recovery.sockets.clone_from(&plan.into);
-    recovery.parameters.clone_from(&flags.parameter);
+    let backup = &plan.route.backup;
+    let programs = programs(flags, backup.major);
+    recovery.parameters =
+        libraries::parameters(repository, &prepared, backup.ended_unix_ms, &programs).await;
+    recovery.parameters.extend_from_slice(&flags.parameter);
     recovery.configure()?;
     destination.state.replay = Some(Replay {
         backup: plan.route.backup.id.clone(),
@@ -44,7 +49,7 @@ pub async fn recover(
         prepared,
     });
     destination.save()?;
-    let pg_ctl = pg_ctl(flags, plan.route.backup.major);
+    let pg_ctl = programs.join("pg_ctl");
     let pg_ctl = pg_ctl.display();
     let (path, at) = (plan.into.display(), position(&recovery));
     let Some(bin_dir) = flags.bin_dir.as_deref().filter(|_| flags.start) else {
@@ -108,8 +113,8 @@ async fn replay(recovery: &mut Recovery, bin_dir: &Path, plan: &Plan) -> Result<
     Ok(())
 }
 
-/// Packages do not put `pg_ctl` on the `PATH`.
-fn pg_ctl(flags: &Flags, major: u32) -> PathBuf {
+/// The directory of the server's programs, which packages do not put on the `PATH`. Empty if unknown.
+fn programs(flags: &Flags, major: u32) -> PathBuf {
     let mut packaged = installation::packaged().into_iter();
     let packaged = packaged.find(|bin_dir| installation::major_in(bin_dir) == Some(major));
     flags
@@ -118,7 +123,6 @@ fn pg_ctl(flags: &Flags, major: u32) -> PathBuf {
         .map(|bin_dir| cluster_backup::local::binaries::of_major(bin_dir, major))
         .or(packaged)
         .unwrap_or_default()
-        .join("pg_ctl")
 }
 
 fn position(recovery: &Recovery) -> String {
