@@ -150,6 +150,21 @@ fn a_broken_pooler_or_address_shows_in_the_status_and_clients_move_on() -> Resul
 }
 
 #[test]
+fn a_pooler_returns_after_its_directory_has_changed_owner() -> Result<()> {
+    let site = Site::with_addresses(&["db1"])?;
+    site.ctl("endpoint enable")?;
+    let member = &site.members[0];
+    member.sh("chown -R root: /run/clusterd-pooler; pkill -KILL -x pgbouncer")?;
+    wait_until("a new pooler", WAIT_TIMEOUT, || {
+        let probe = "find /run/clusterd-pooler -type s -user postgres | grep . && \
+                     clusterctl local probe /endpoint";
+        member.sh(probe).map_err(|error| format!("{error:#}"))
+    })?;
+    site.ctl("wait --healthy --timeout 2min")?;
+    site.machines.finish()
+}
+
+#[test]
 fn an_unwritable_claim_is_reported_also_without_a_direct_address() -> Result<()> {
     let site = Site::with_addresses(&["db1"])?;
     site.ctl("endpoint enable --no-primary-address --no-read-address")?;

@@ -14,6 +14,7 @@ use cluster_pooler::driver::{Driver, DriverState, Files, write_passive_files};
 use cluster_pooler::publish;
 use cluster_pooler::route::{Plan, Route};
 use cluster_pooler::services::{DIRECTORY, Request, runs_keepalived};
+use nix::unistd::{AccessFlags, access};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
@@ -206,7 +207,8 @@ impl EndpointTasks {
             (true, false) => return Err("PgBouncer is stopped, because this member cannot reach the Raft leader or the primary".to_owned()),
             (false, _) => {}
         }
-        if !Path::new(DIRECTORY).is_dir() {
+        // The request creates the directory, or restores its owner and mode.
+        if access(DIRECTORY, AccessFlags::W_OK | AccessFlags::X_OK).is_err() {
             let vip = endpoint.pooler_vip();
             services
                 .request(Request::Check { port, vip }, Some(TICK))
