@@ -22,7 +22,7 @@ pub struct Allowance {
     pub gaps: [Duration; 2],
     /// Whether transactions may fail.
     pub errors: [bool; 2],
-    /// The number of promotions. `None` for the upgrade, whose timelines begin again.
+    /// The number of promotions. `None` if the same member starts again, as in the upgrade.
     pub promotions: Option<RangeInclusive<u32>>,
 }
 
@@ -52,6 +52,11 @@ pub fn of(step: Step, took: Duration) -> Allowance {
         (Upgrade, _) => Allowance {
             gaps: [UPGRADE; 2],
             errors: [true, false],
+            promotions: None,
+        },
+        (StopAndStart, _) => Allowance {
+            gaps: [took + FAILOVER; 2],
+            errors: [true; 2],
             promotions: None,
         },
         _ => harmless(),

@@ -42,6 +42,12 @@ pub enum Kind {
     RotateSecrets,
     /// Reboot a host in maintenance.
     Reboot,
+    /// Stop the cluster, reboot all hosts, and start it.
+    StopAndStart,
+    /// Read the sessions, another member's log and the history.
+    Diagnose,
+    /// Bring back a dropped table, and start and stop a sandbox.
+    RestoreTable,
     /// Take an incremental backup.
     Backup,
     /// Verify the newest backup.
@@ -72,7 +78,7 @@ impl Kind {
         use Kind::*;
         matches!(
             self,
-            PowerCut | KillDaemon | RotateSecrets | Reboot | ReplaceHost
+            PowerCut | KillDaemon | RotateSecrets | Reboot | StopAndStart | ReplaceHost
         )
     }
 

@@ -1,6 +1,6 @@
 //! The everyday tasks and the major upgrade, with the commands of the manual.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 
 use super::Run;
 use super::deployment::MAJORS;
@@ -53,6 +53,45 @@ impl Run {
         self.ctl(member, "wait --streaming")?;
         self.ctl(member, &format!("maintenance off {name}"))?;
         written
+    }
+
+    pub(super) fn stop_and_start(&self, member: usize) -> Result<()> {
+        self.ctl(member, "stop --reason weekend")?;
+        self.site.hosts.iter().try_for_each(|it| it.shut_down())?;
+        self.site.hosts.iter().try_for_each(|it| it.power_on())?;
+        self.ctl(member, "start")
+    }
+
+    pub(super) fn diagnose(&self, member: usize) -> Result<()> {
+        let log = format!("logs --member {}", NAMES[self.primary.member]);
+        for (command, expected) in [("sessions", "app"), (&log, "LOG:")] {
+            let output = self.site.ctl(member, command)?;
+            ensure!(output.contains(expected), "{command} printed: {output}");
+        }
+        self.ctl(member, "history --since 1h")
+    }
+
+    pub(super) fn restore_table(&self, member: usize) -> Result<()> {
+        let sql = |text: &str| self.site.sql_at(&self.site.addresses.primary, text);
+        sql("CREATE TABLE mistake AS SELECT generate_series(1, 1000) AS number")?;
+        let before = jiff::Timestamp::now();
+        sql("DROP TABLE mistake")?;
+        self.ctl(member, &format!("restore --table mistake --to {before}"))?;
+        let rows = sql("SELECT count(*) FROM mistake")?;
+        ensure!(rows == "1000", "{rows} of 1000 rows are back");
+        sql("DROP TABLE mistake")?;
+
+        let started = self
+            .site
+            .ctl(member, &format!("restore --sandbox --to {before}"))?;
+        let mut words = started.split_whitespace();
+        words.find(|it| *it == "stop-sandbox");
+        let id = words
+            .next()
+            .with_context(|| format!("no ID in: {started}"))?;
+        let listed = self.site.ctl(member, "restore sandboxes")?;
+        ensure!(listed.contains(id), "{id} is not in: {listed}");
+        self.ctl(member, &format!("restore stop-sandbox {id}"))
     }
 
     pub(super) fn replace_host(&mut self, member: usize) -> Result<()> {
