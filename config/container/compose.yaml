@@ -6,7 +6,7 @@
 # Applications connect to db:5432, or from this host to 127.0.0.1:5432. See docs/guides/containers.md.
 
 x-database: &database
-  POSTGRES_DB: ${POSTGRES_DB:-app}
+  POSTGRES_DB: app
   MATRIARCH_POOLER_STRING_FILE: /var/lib/clusterd-attach/string
 
 x-container: &container
@@ -35,6 +35,8 @@ services:
     command: clusterctl container pooler --listen 0.0.0.0 --port 5432
     environment: *database
     ports: ["127.0.0.1:5432:5432"]
+    # The image would otherwise get a new anonymous volume here.
+    tmpfs: [/var/lib/postgresql]
     volumes:
       - pooler:/var/lib/clusterd-attach
 

@@ -53,6 +53,12 @@ fn run_under_load(steps: &[Step]) -> Result<()> {
          echo 'psql -c \"CREATE TABLE marker AS SELECT 1\"' > initdb.d/2.sh; {UP}",
         writer::TABLE
     ))?;
+    let volumes = compose.sh("podman volume ls --quiet")?;
+    let is_named = |volume: &str| volume.starts_with(PROJECT);
+    ensure!(
+        volumes.lines().all(is_named),
+        "`down -v` would leave some of: {volumes}"
+    );
     let options = WriterOptions {
         servers: vec![("127.0.0.1".to_owned(), 5432)],
         retry_delay: Duration::from_millis(200),
