@@ -93,6 +93,16 @@ impl CliError {
         Self::new(ExitKind::Unexpected, error.to_string())
     }
 
+    /// Combines the failures of all members. One that refused the caller was reached.
+    pub fn of_all_members(what: &str, failures: &[CliError]) -> Self {
+        let kind = match failures.iter().any(|it| it.kind == ExitKind::NotAllowed) {
+            true => ExitKind::NotAllowed,
+            false => ExitKind::Unreachable,
+        };
+        let causes = Vec::from_iter(failures.iter().map(|it| it.message.as_str()));
+        Self::new(kind, format!("{what} ({})", causes.join("; ")))
+    }
+
     /// Converts a member's gRPC status.
     pub fn from_status(status: &tonic::Status) -> Self {
         use tonic::Code;

@@ -40,10 +40,22 @@ pub fn embedded<T: DeserializeOwned + Default>(field: &str) -> Option<T> {
     non_empty(field).map(|json| serde_json::from_str(json).unwrap_or_default())
 }
 
-/// Returns the members, each with its epoch, which only the whole status determines.
+/// The keys of a member that have a value for a caller without a role.
+const OPEN_MEMBER_KEYS: &str = "name node_id role state peer http postgres tags timeline epoch \
+    receive_lsn replay_lsn receive_lag_bytes replay_lag_bytes replay_delay_ms report_age_ms \
+    pending_restart version server_version is_raft_leader is_voter is_joining";
+
+/// Returns the members, each with its epoch, which only the whole status determines. What the caller
+/// may not see is left out, because an empty list or a zero would be taken for a fact.
 pub fn members(status: &v1::Status) -> Value {
-    let with_epoch = |member| extend(member, json!({ "epoch": status.epoch_of(member) }));
-    status.members.iter().map(with_epoch).collect()
+    let document = |member| {
+        let mut document = extend(member, json!({ "epoch": status.epoch_of(member) }));
+        if let (Value::Object(keys), Some(_)) = (&mut document, &status.restriction) {
+            keys.retain(|key, _| OPEN_MEMBER_KEYS.split(' ').any(|open| open == key));
+        }
+        document
+    };
+    status.members.iter().map(document).collect()
 }
 
 pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {

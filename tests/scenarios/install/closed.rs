@@ -167,8 +167,14 @@ impl Site {
                 open += &member.sh(&format!("{AS_NOBODY} clusterctl {command}"))?;
             }
             self.require_clean("an anonymous reply", &open, &[PRIVATE, "SQLSTATE"])?;
-            let refused = member.sh(&format!("{AS_NOBODY} clusterctl settings show"));
-            ensure!(refused.is_err_and(|it| format!("{it:#}").contains("not allowed")));
+            for command in ["settings show", "events", "history --follow"] {
+                let script = format!("{AS_NOBODY} clusterctl {command} || echo $?");
+                let code = member.sh(&script)?;
+                ensure!(code.trim() == "6", "{command}: {code}");
+            }
+            let listed = member.sh(&format!("{AS_NOBODY} clusterctl members list -o json"))?;
+            let has = |key: &str| listed.contains(&format!("\"{key}\""));
+            ensure!(has("role") && !has("slots"), "{listed}");
 
             let mut viewed = self.ask(member, "-H @/root/viewer")?;
             for command in ["status --verbose", "history", "settings show", "dr status"] {

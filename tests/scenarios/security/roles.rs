@@ -74,7 +74,9 @@ fn named_token_has_its_role_across_a_failover_until_it_is_revoked(
         healthy.map_err(|error| error.to_string())
     })?;
     ensure!(cluster.get(old, "/cluster")?.status == 401);
-    wait_exit(cluster, "", &["list"], 6)?;
+    for command in ["list", "events", "bundle"] {
+        wait_exit(cluster, "", &[command], 6)?;
+    }
 
     let token = cluster.ctl(&["token", "create", "ci", "--role", "operator"])?;
     let token = token

@@ -228,14 +228,11 @@ impl Reader<'_> {
             match self.open_stream(address).await {
                 Ok(stream) => return Ok((address.clone(), stream)),
                 Err(error) if error.kind == ExitKind::Usage => return Err(error),
-                Err(error) => failures.push(error.message),
+                Err(error) => failures.push(error),
             }
         }
-        let text = format!(
-            "could not stream events from any member ({})",
-            failures.join("; ")
-        );
-        Err(CliError::new(ExitKind::Unreachable, text))
+        let what = "could not stream events from any member";
+        Err(CliError::of_all_members(what, &failures))
     }
 
     async fn open_stream(
@@ -255,13 +252,15 @@ impl Reader<'_> {
         };
         let mut client = EventsClient::new(channel);
         let opened = tokio::time::timeout(RESPONSE_TIMEOUT, client.follow(request)).await;
-        let unreachable =
-            |text: &str| CliError::new(ExitKind::Unreachable, format!("{address}: {text}"));
-        match opened {
-            Ok(Ok(response)) => Ok(response.into_inner()),
-            Ok(Err(status)) => Err(unreachable(&CliError::from_status(&status).message)),
-            Err(_) => Err(unreachable("connected, but no response")),
-        }
+        let error = match opened {
+            Ok(Ok(response)) => return Ok(response.into_inner()),
+            Ok(Err(status)) => CliError::from_status(&status),
+            Err(_) => CliError::new(ExitKind::Unreachable, "connected, but no response"),
+        };
+        Err(CliError::new(
+            error.kind,
+            format!("{address}: {}", error.message),
+        ))
     }
 }
 

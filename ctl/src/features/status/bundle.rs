@@ -108,16 +108,18 @@ async fn collect(context: &Context) -> Result<Collection, CliError> {
     {
         next += 1;
         let response = match context.client.connect(&endpoint).await {
-            Ok(mut admin) => with_timeout(admin.get_status(v1::GetStatusRequest {}))
+            Ok(admin) => context
+                .client
+                .status_of(&endpoint)
                 .await
-                .map(|status| (admin, status)),
+                .map(|it| (admin, it)),
             Err(failure) if failure.kind == ExitKind::Usage => return Err(failure),
-            Err(failure) => Err(failure.message),
+            Err(failure) => Err(failure),
         };
         let (admin, status) = match response {
             Ok((admin, status)) => (admin, crate::client::whole(status)?),
             Err(error) => {
-                unreached.push(format!("{endpoint}: {error}"));
+                unreached.push(error);
                 continue;
             }
         };
@@ -136,14 +138,13 @@ async fn collect(context: &Context) -> Result<Collection, CliError> {
         }
     }
     if collection.members.is_empty() {
-        let text = format!("no member responded ({})", unreached.join("; "));
-        return Err(CliError::new(ExitKind::Unreachable, text));
+        return Err(CliError::of_all_members("no member responded", &unreached));
     }
     let missing = named.difference(&collection.members);
     let mut problems: Vec<String> = missing
         .map(|name| format!("{name} did not respond"))
         .collect();
-    problems.extend(unreached);
+    problems.extend(unreached.into_iter().map(|it| it.message));
     problems.append(&mut collection.problems);
     collection.problems = problems;
     let readme_text = readme(&collection);
