@@ -72,7 +72,7 @@ pub struct Rollback {
 /// Arguments of `settings set`.
 #[derive(Clone, Debug, Args)]
 pub struct SetSettings {
-    /// Set these keys to these values
+    /// Set these keys to these values; an empty value resets a key
     #[arg(required = true, value_name = "KEY=VALUE")]
     pub assignments: Vec<String>,
     /// Change the settings of this member only
