@@ -64,7 +64,9 @@ fn each_mutant_is_checked_exactly_once_in_product_code() {
 fn mutants_do_not_compile_in_release_builds() {
     let folder = tempfile::tempdir().expect("a folder");
     let compile = |with_feature: bool, debug_assertions: &str| {
-        let mut rustc = std::process::Command::new("rustc");
+        // sudo does not pass on the user's `PATH`.
+        let mut rustc =
+            std::process::Command::new(Path::new(env!("CARGO")).with_file_name("rustc"));
         rustc.args([
             "--edition",
             "2024",

@@ -24,14 +24,10 @@ pub const LIMIT: Duration = Duration::from_secs(30);
 /// Protects the template data directory, which `initdb` creates once and each test copies.
 static TEMPLATE: Mutex<()> = Mutex::new(());
 
+/// A program of the distribution's newest server.
 pub fn bin(name: &str) -> PathBuf {
-    let path = Path::new("/usr/lib/postgresql/15/bin").join(name);
-    assert!(
-        path.exists(),
-        "{} is missing: install PostgreSQL 15",
-        path.display()
-    );
-    path
+    let newest = cluster_host::installation::packaged().into_iter().max();
+    newest.expect("PostgreSQL is installed").join(name)
 }
 
 pub fn account() -> Account {
