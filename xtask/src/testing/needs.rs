@@ -42,7 +42,7 @@ const TABLE: &[(&str, &[Need])] = &[
     ("install::addresses::", &[Debian13Image]),
     ("install::adopt::", &[Image]),
     ("install::ansible::", &[Image, Ansible]),
-    ("install::closed::", &[Debian13Image]),
+    ("install::closed::", &[Image]),
     ("install::compose::", &[Podman]),
     ("install::endpoint::", &[Debian13Image]),
     ("install::endpoint::access::an_old", &[Image]),
