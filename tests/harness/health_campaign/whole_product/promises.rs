@@ -91,16 +91,19 @@ impl Run {
     /// leads to the right server.
     pub(super) fn check_verdict(&self) -> Result<()> {
         let site = &self.site;
+        // A standby keeps a staged copy until PostgreSQL has synchronized the slot.
         let ready = format!(
-            "SELECT (SELECT status FROM pg_stat_wal_receiver), (SELECT count(*) FROM pg_replication_slots \
-             WHERE slot_name = '{SLOT}' AND NOT temporary AND invalidation_reason IS NULL)"
+            "SELECT (SELECT status FROM pg_stat_wal_receiver), \
+             '{SLOT}.json' IN (SELECT pg_ls_dir('pg_wal/clusterd-slots', true, false)) OR EXISTS (\
+               SELECT FROM pg_replication_slots \
+               WHERE slot_name = '{SLOT}' AND NOT temporary AND invalidation_reason IS NULL)"
         );
         for (member, host) in site.hosts.iter().enumerate() {
             let found = psql(host, "dbname=app", &ready)?;
             let is_primary = member == self.primary.member;
             ensure!(
-                found == if is_primary { "|1" } else { "streaming|1" },
-                "false HEALTHY: the WAL receiver and the usable slots of {} are `{found}`",
+                found == if is_primary { "|t" } else { "streaming|t" },
+                "false HEALTHY: the WAL receiver and the slot of {} are `{found}`",
                 host.name()
             );
         }

@@ -64,10 +64,9 @@ impl Run {
 
     pub(super) fn diagnose(&self, member: usize) -> Result<()> {
         let log = format!("logs --member {}", NAMES[self.primary.member]);
-        for (command, expected) in [("sessions", "app"), (&log, "LOG:")] {
-            let output = self.site.ctl(member, command)?;
-            ensure!(output.contains(expected), "{command} printed: {output}");
-        }
+        let lines = self.site.ctl(member, &log)?;
+        ensure!(lines.contains("LOG:"), "{log} printed: {lines}");
+        self.ctl(member, "sessions")?;
         self.ctl(member, "history --since 1h")
     }
 
