@@ -108,18 +108,17 @@ async fn collect(context: &Context) -> Result<Collection, CliError> {
     {
         next += 1;
         let response = match context.client.connect(&endpoint).await {
-            Ok(admin) => context
-                .client
-                .status_of(&endpoint)
+            Ok(mut admin) => timed(admin.get_status(v1::GetStatusRequest {}))
                 .await
-                .map(|it| (admin, it)),
+                .map(|status| (admin, status)),
             Err(failure) if failure.kind == ExitKind::Usage => return Err(failure),
             Err(failure) => Err(failure),
         };
         let (admin, status) = match response {
             Ok((admin, status)) => (admin, crate::client::whole(status)?),
             Err(error) => {
-                unreached.push(error);
+                let text = format!("{endpoint}: {}", error.message);
+                unreached.push(CliError::new(error.kind, text));
                 continue;
             }
         };
@@ -155,14 +154,20 @@ async fn collect(context: &Context) -> Result<Collection, CliError> {
 }
 
 /// Awaits one call with a timeout.
+async fn timed<T>(
+    call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
+) -> Result<T, CliError> {
+    match tokio::time::timeout(CALL_TIMEOUT, call).await {
+        Ok(Ok(response)) => Ok(response.into_inner()),
+        Ok(Err(status)) => Err(CliError::from_status(&status)),
+        Err(_) => Err(CliError::new(ExitKind::Unreachable, "no response in time")),
+    }
+}
+
 async fn with_timeout<T>(
     call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
 ) -> Result<T, String> {
-    match tokio::time::timeout(CALL_TIMEOUT, call).await {
-        Ok(Ok(response)) => Ok(response.into_inner()),
-        Ok(Err(status)) => Err(CliError::from_status(&status).message),
-        Err(_) => Err("no response in time".to_owned()),
-    }
+    timed(call).await.map_err(|error| error.message)
 }
 
 /// Collects all files from one member.
