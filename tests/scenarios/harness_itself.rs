@@ -47,6 +47,19 @@ fn partitioned_hosts_are_unreachable_until_healed() -> Result<()> {
 }
 
 #[test]
+fn a_new_host_does_not_cut_the_others_off_from_the_clients() -> Result<()> {
+    let cluster = ClusterBuilder::new("plug").make()?;
+    let host = &cluster.members[0].host;
+    assert!(reaches(host, &cluster.clients));
+    let mut plug = cluster.clients.command(Path::new("ip"));
+    // The port of a new host has a random address, which may be the lowest.
+    plug.args("link add new address 02:00:00:00:00:01 master bridge0 type veth".split(' '));
+    Host::run(plug)?;
+    assert!(reaches(host, &cluster.clients));
+    cluster.finish()
+}
+
+#[test]
 fn killed_host_has_no_processes_and_frozen_host_stalls() -> Result<()> {
     let cluster = ClusterBuilder::new("hosts").make()?;
     let host = &cluster.members[0].host;

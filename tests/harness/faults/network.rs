@@ -89,7 +89,10 @@ impl Network {
             "dev",
             "bridge0",
         ])?;
-        ip(&["-n", &hub, "link", "set", "bridge0", "up"])?;
+        // By default a bridge takes the lowest hardware address of its ports. A new host could then cut
+        // the others off from the clients until their ARP entries expire.
+        let mac = format!("02:00:00:00:{site:02x}:{CLIENTS:02x}");
+        ip(&["-n", &hub, "link", "set", "bridge0", "address", &mac, "up"])?;
         Ok(Self {
             prefix: prefix.to_owned(),
             site,
