@@ -270,9 +270,11 @@ impl World {
                 .iter()
                 .any(|host| host.ready.contains(it) || host.stranded.contains(it))
         };
-        if let Some((number, timeline)) =
-            model.missing.iter().filter(is_due).find(|it| !is_held(it))
-        {
+        // One member holds most of a long backlog, and a merge is much faster than a search for each.
+        let ready = model.hosts.iter().map(|host| &host.ready);
+        let longest = ready.max_by_key(|it| it.len()).expect("there are members");
+        let others = model.missing.difference(longest);
+        if let Some((number, timeline)) = others.filter(is_due).find(|it| !is_held(it)) {
             self.violated(&format!(
                 "S17: no member will archive segment {number} of timeline {timeline}"
             ));
