@@ -27,8 +27,12 @@ impl Guard {
             .killing
             .as_ref()
             .is_some_and(|killing| killing.scope == Scope::Everything);
-        if is_fenced && is_killing || mutants::is_on(Mutant::GuardNeverKills) {
+        if is_fenced && is_killing {
             return;
+        }
+        if mutants::is_on(Mutant::GuardNeverKills) {
+            // An expired timer would make the loop spin at real-time priority.
+            return self.stop_timer();
         }
         let is_due = clock::boottime_ns() >= deadline_ns;
         let may_resume = set.suspension.is_some()
