@@ -87,14 +87,19 @@ fn primary_that_loses_its_data_files_is_replaced() -> Result<()> {
 }
 
 /// Open sessions keep committing, and PostgreSQL refuses logins as it would for a dropped database
-/// or a denied privilege.
+/// or a denied privilege. A query that keeps the server busy does not excuse that.
 #[test]
 fn primary_without_access_to_its_databases_is_replaced() -> Result<()> {
     let cluster = ClusterBuilder::new("without-base").start()?;
     let first = require_replication(&cluster, "kept")?;
     let base = |member: usize| cluster.members[member].data_dir().join("base");
-    fs::set_permissions(base(first), fs::Permissions::from_mode(0o000))?;
-    let second = cluster.wait_other_primary(first, WAIT_TIMEOUT)?;
+    let second = std::thread::scope(|scope| {
+        scope.spawn(|| cluster.sql(first, "DO $$ BEGIN LOOP END LOOP; END $$"));
+        let busy = "SELECT count(*) FROM pg_stat_activity WHERE query LIKE 'DO % LOOP END %'";
+        wait_value(&cluster, first, busy, "1")?;
+        fs::set_permissions(base(first), fs::Permissions::from_mode(0o000))?;
+        cluster.wait_other_primary(first, WAIT_TIMEOUT)
+    })?;
     fs::set_permissions(base(first), fs::Permissions::from_mode(0o700))?;
     ensure!(require_replication(&cluster, "rejoined")? == second);
 

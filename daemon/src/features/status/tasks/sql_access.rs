@@ -116,12 +116,15 @@ impl BackgroundTasks {
         loop {
             tick.tick().await;
             let commit = self.findings.lock().probes.commit.probe();
-            let is_late = commit.is_some_and(|it| it.last_ok_age_ms > millis(PROBE_STUCK_AFTER))
-                || matches!(
-                    *self.postgres_status.borrow(),
-                    PostgresStatus::Unresponsive { .. }
-                );
-            let activity = match is_late {
+            let is_unresponsive = matches!(
+                *self.postgres_status.borrow(),
+                PostgresStatus::Unresponsive { .. }
+            );
+            let is_late = is_unresponsive
+                || commit.is_some_and(|it| it.last_ok_age_ms > millis(PROBE_STUCK_AFTER));
+            // Load explains a delay, but not an error. Clients that reconnect keep a broken server busy.
+            let is_broken = is_unresponsive && !self.postgres.is_late();
+            let activity = match is_late && !is_broken {
                 true => self.postgres.postmaster().activity().await,
                 false => None,
             };
